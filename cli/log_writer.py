@@ -10,26 +10,29 @@ import logging
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Final
 
 from raftcluster.cli import output
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.reporting.loggers import QueuedHandler
 
+_LINE: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+
 
 @contextmanager
 def logging_to_stderr(level: str) -> Iterator[None]:
     """Configure the root logger, and flush the log at the end of the block."""
-    line = "%(asctime)s %(levelname)s %(name)s: %(message)s"
-    logging.basicConfig(level=level.upper(), handlers=[QueuedHandler(_LogWriter())], format=line)
+    logging.basicConfig(level=level.upper(), handlers=[QueuedHandler(LogWriter())], format=_LINE)
     with process_queue().running():
         yield
 
 
-class _LogWriter(logging.Handler):
+class LogWriter(logging.Handler):
     """Writes to standard error. Only the queue calls it."""
 
     def __init__(self) -> None:
         super().__init__()
+        self.setFormatter(logging.Formatter(_LINE))
         self._stream = sys.stderr
 
     def handle(self, record: logging.LogRecord) -> bool:

@@ -8,6 +8,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import click
@@ -240,19 +241,8 @@ def serve(
     """
     wants_firewall = _wants_firewall(firewall, no_firewall)
     click.get_current_context().with_resource(logging_to_stderr(log_level))
-    if log_level != "debug":  # Tornado logs every handshake that a browser aborts over an unknown certificate.
-        logging.getLogger("tornado.general").setLevel(logging.ERROR)
-    logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     log = logging.getLogger("raftcluster.service")
-    if other_owner(data_directory()):
-        refuse_foreign_links(data_directory())
-        log.warning(
-            "the node runs as root, but %s belongs to another user, who can make it write to any file; "
-            "run the node as that user, or give the directory to root",
-            data_directory(),
-        )
-    if app is not None:  # Unlike other commands, `serve` does not fall back to the service's settings file.
-        settings |= load_app(app)
+    settings |= prepare_process(data_directory(), app)
     _report_mistaken_variables(settings, log)
     settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
     if no_mail and settings["roster"] is None:
@@ -280,6 +270,26 @@ def serve(
         if line := service.postfix_line:
             output.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
         service.wait()
+
+
+def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:
+    """Prepare a process that runs nothing but the node in `directory`, and return `app` as arguments of `Service`.
+
+    Logging must be configured already.
+    """
+    if not logging.root.isEnabledFor(logging.DEBUG):
+        # Tornado logs every handshake that a browser aborts over an unknown certificate.
+        logging.getLogger("tornado.general").setLevel(logging.ERROR)
+    logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
+    if other_owner(directory):
+        refuse_foreign_links(directory)
+        logging.getLogger("raftcluster.service").warning(
+            "the node runs as root, but %s belongs to another user, who can make it write to any file; "
+            "run the node as that user, or give the directory to root",
+            directory,
+        )
+    # Unlike other commands, `serve` does not fall back to the service's settings file.
+    return {} if app is None else load_app(app)
 
 
 def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:

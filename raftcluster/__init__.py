@@ -8,7 +8,8 @@ Most programs need only these names:
 
     init                Create the data directory of a cluster's first node.
     join                Create the data directory of another node.
-    Service             Run a node in your program, with sockets for the command line, workers and Postfix.
+    ServiceProcess      Run a node in a child of your program, with sockets for the command line, workers and Postfix.
+    Service             Run the same in your program's own process.
     Node                The API of a running node. `Node.open` runs one without those sockets.
     Worker              Call this host's node from another process.
     Config              Share settings, as `node.config`.
@@ -180,6 +181,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.internal.retries.request_ids import once as once
     from raftcluster.server.worker_server import WorkerServer as WorkerServer
     from raftcluster.assembly.service import Service as Service
+    from raftcluster.assembly.service_process import ServiceProcess as ServiceProcess
     from raftcluster.assembly.metrics_collector import MetricsCollector as MetricsCollector
     from raftcluster.assembly.monitoring_files import alert_rules as alert_rules, dashboard as dashboard
     from raftcluster.assembly.worker import Worker as Worker
@@ -246,6 +248,7 @@ _LAZY_EXPORTS: typing.Final = {
     "raftcluster.mail.report.tables": "report_tables",
     "raftcluster.internal.retries.request_ids": "once",
     "raftcluster.assembly.service": "Service",
+    "raftcluster.assembly.service_process": "ServiceProcess",
     "raftcluster.assembly.metrics_collector": "MetricsCollector",
     "raftcluster.assembly.monitoring_files": "alert_rules dashboard",
     "raftcluster.assembly.worker": "Worker",

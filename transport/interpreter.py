@@ -1,4 +1,6 @@
-"""Selects the Python interpreter for the process that signs certificates (`mint.py`), and sets up its import path.
+"""Selects the Python interpreter for the library's child processes, and sets up its import path.
+
+One child signs certificates (`mint.py`), and another runs the node of a `ServiceProcess`.
 
 `sys.executable` alone is not enough. Under uWSGI or in a frozen application it is not a Python interpreter, and in
 isolated mode it does not find packages that were installed with `pip install --target` or `--user`.
@@ -24,6 +26,8 @@ def set_interpreter(path: str | os.PathLike[str] | None) -> None:
     Call this before `init` or `Node.open`. The interpreter is started without environment variables; if it needs any,
     pass a wrapper script that sets them. An interpreter of the same Python version as this process can import this
     process's packages. Any other version needs raftcluster installed, as does the interpreter for a frozen application.
+
+    A `ServiceProcess` runs its node in this interpreter, too.
     """
     global _chosen
     _chosen = None if path is None else os.path.abspath(path)
@@ -59,6 +63,20 @@ if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:
     sys.path[:0] = [each for each in {_package_folders()!a} if each not in sys.path]
 """
     return [executable(), "-I", "-c", prelude + program]
+
+
+def command_with_own_imports(program: str) -> list[str]:
+    """Return the command that runs `program` so that it can import what this process can, such as the application.
+
+    As for `command`, that holds only for an interpreter of the same Python version, and not for a frozen application.
+    Raises `Refusal` if there is no interpreter.
+    """
+    folders = [] if getattr(sys, "frozen", False) else [*map(os.path.abspath, sys.path), *_package_folders()]
+    prelude = f"""import sys
+if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:
+    sys.path[:] = dict.fromkeys({folders!a} + sys.path)
+"""
+    return [executable(), "-P", "-c", prelude + program]
 
 
 def _package_folders() -> list[str]:

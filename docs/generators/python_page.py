@@ -85,7 +85,10 @@ AREAS = (
         title="Nodes and workers",
         purpose="Use these names to run a node in your program, or to reach a node from another process.",
         guide="[the guide to embedding](../../python/embed.md)",
-        names="init join Node NodeSettings Service Roster Worker WorkerServer Client Consistency set_interpreter",
+        names="""
+            init join Node NodeSettings Service ServiceProcess Roster Worker WorkerServer Client Consistency
+            set_interpreter
+        """,
     ),
     Area(
         page="errors",
@@ -289,8 +292,8 @@ INTERNAL = {
 METHODS_OF_TYPES = ("close", "aclose")
 """The methods that the entries of `raftcluster.types` show beside their fields and operators."""
 CONSTRUCTED = """
-    objects.Replicated objects.Table testing.Cluster Migration Service Worker WorkerServer Client Envelope SmtpDelivery
-    RaftclusterError extension.FeatureTable
+    objects.Replicated objects.Table testing.Cluster Migration Service ServiceProcess Worker WorkerServer Client
+    Envelope SmtpDelivery RaftclusterError extension.FeatureTable
 """
 """The classes whose `__init__` programs call. Instances of the others come from the library."""
 OPERATORS = {

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import math
 import os
 import sys
 import time
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
@@ -21,8 +19,6 @@ from raftcluster.internal.arguments import to_address
 from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.system import malloc
 from raftcluster.internal.system.install_advice import extra_remedy
-from raftcluster.internal.waiting.queues import get_within
-from raftcluster.internal.waiting.wakes import TaskWake
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
@@ -32,6 +28,7 @@ from raftcluster.server.access import group_socket
 from raftcluster.server.call_server import CallServer
 from raftcluster.server.control_server import ControlServer, GroupServer, WaitingServer
 from raftcluster.server.open_files import raise_file_limit
+from raftcluster.server.stoppable import LOOK_SECONDS, Stoppable
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.status import NodeStatus, OptionalStatus
@@ -43,12 +40,11 @@ log = get_logger("raftcluster.service")
 
 NodeT = TypeVar("NodeT", bound=CoreNode)
 
-LOOK_SECONDS: Final = 0.5
 READY_SECONDS: Final = 10.0
 """How long an extension may wait for a quorum before it starts listening."""
 
 
-class CoreService(ABC, Generic[NodeT]):
+class CoreService(Stoppable, Generic[NodeT]):
     """A context manager that runs a node and its servers. Subclasses define how the node is opened."""
 
     node: NodeT
@@ -75,6 +71,7 @@ class CoreService(ABC, Generic[NodeT]):
 
         `join` is `raftcluster.join` with the application's own arguments bound. See `Service` for the other arguments.
         """
+        super().__init__()
         self._path = Path(path)
         self._pid = 0
         self._workers = workers
@@ -88,9 +85,6 @@ class CoreService(ABC, Generic[NodeT]):
         self._supervisor = Supervisor(is_enabled=notify)
         self._is_dedicated = dedicated
         self._gives_up_vote = give_up_vote
-        self._stop: SimpleQueue[bool] = SimpleQueue()
-        # The tasks in `await_stop`. `stop` removes those that it wakes.
-        self._awaiting: set[TaskWake] = set()
         self._running = ExitStack()
         self._worker_server: WorkerServer | None = None
         self._web: WebServer | None = None
@@ -192,51 +186,13 @@ class CoreService(ABC, Generic[NodeT]):
         report(Waiting("", public="starting"))
         return self._has_formed
 
-    def stop(self) -> None:
-        """Make `wait` or `await_stop` return. Safe to call from any thread, and from a signal handler."""
-        self._stop.put(True)
-        for wake in self._awaiting.copy():
-            self._awaiting.discard(wake)
-            wake.signal()
-
-    def wait(self, deadline: float = math.inf) -> bool:
-        """Wait until the service should shut down, for at most `deadline` seconds.
-
-        Returns:
-            True after `stop`, or when the node was destroyed with its cluster. False on timeout.
-
-        Raises:
-            RaftclusterError: The node has failed with this error.
-        """
-        end = time.monotonic() + deadline
-        while not self.node.closed:
-            if self.node.failure is not None:
-                note_failure(self._path, self.node.failure)
-                raise self.node.failure
-            with suppress(Empty):
-                return get_within(self._stop, max(0, min(LOOK_SECONDS, end - time.monotonic())))
-            if time.monotonic() >= end:
-                return False
-        return True
-
-    async def await_stop(self, deadline: float = math.inf) -> bool:
-        """The asyncio form of `wait`, with the same result and errors.
-
-        It uses no thread, so cancellation and Ctrl-C end it immediately. Canceling it does not stop the service.
-        """
-        end = time.monotonic() + deadline
-        wake = TaskWake()
-        self._awaiting.add(wake)
-        try:
-            while not self.wait(0) and wake in self._awaiting:
-                left = end - time.monotonic()
-                if left <= 0:
-                    return False
-                await wake.wait(min(LOOK_SECONDS, left))
-                wake.clear()
+    def _has_ended(self) -> bool:
+        if self.node.closed:
             return True
-        finally:
-            self._awaiting.discard(wake)
+        if self.node.failure is not None:
+            note_failure(self._path, self.node.failure)
+            raise self.node.failure
+        return False
 
     def _answer_while_waiting(self, answering: ExitStack) -> None:
         """Start the servers that report what this host is waiting for. `answering` will close them."""

@@ -54,7 +54,10 @@ def test_library_does_not_use_stdlib_thread_pools() -> None:
 def test_every_library_logger_writes_through_a_queue() -> None:
     sources = checkout.sources("raftcluster", "storage", "transport")
     found = [path for path, text in sources.items() if "getLogger(" in text]
-    assert found == ["raftcluster/internal/reporting/loggers.py"], "use get_logger"
+    # The relay logs nothing itself. It queues a child's records for loggers of any name.
+    assert sorted(found) == [f"raftcluster/internal/reporting/{name}.py" for name in ("log_relay", "loggers")], (
+        "use get_logger"
+    )
 
 
 @pytest.mark.slow

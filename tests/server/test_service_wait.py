@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import raftcluster
-from raftcluster.server import service as service_module
+from raftcluster.server import stoppable
 from tests.support.helpers import PATIENCE_SECONDS, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -29,7 +29,7 @@ async def wait_during(service, action, tasks=1):
 
 
 def test_stopping_the_service_wakes_all_waiting_tasks_without_polling(service, monkeypatch):
-    monkeypatch.setattr(service_module, "LOOK_SECONDS", 3600)
+    monkeypatch.setattr(stoppable, "LOOK_SECONDS", 3600)
     assert asyncio.run(wait_during(service, service.stop, tasks=3)) == [True] * 3
 
 

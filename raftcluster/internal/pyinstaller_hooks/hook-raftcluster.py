@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from PyInstaller.utils.hooks import collect_data_files, collect_submodules, copy_metadata
 
-_ONLY_IF_IMPORTED = ("raftcluster.cli", "raftcluster.pytest_plugin", "raftcluster.testing")
+_ONLY_IF_IMPORTED = ("raftcluster.__main__", "raftcluster.cli", "raftcluster.pytest_plugin", "raftcluster.testing")
 
 
 def _is_needed(module: str) -> bool:

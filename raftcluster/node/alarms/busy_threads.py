@@ -49,7 +49,7 @@ class BusyThreads(Background):
         if self._is_application_busy() and (wait := _measure_gil_wait()) >= LONG_WAIT_SECONDS:
             self._finding = (
                 f"busy application threads make the node wait {1000 * wait:.0f} ms for Python's interpreter lock at "
-                "each step: run the node in its own process, and call it through a Worker"
+                "each step: run the node in its own process, as ServiceProcess does, and call it through a Worker"
             )
             self._found_at = time.monotonic()
             self._warnings.warning(self._finding)

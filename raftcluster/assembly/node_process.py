@@ -1,0 +1,160 @@
+"""The parent's handle of the child process of a `ServiceProcess`: its start, its reports and its end."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import signal
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import Any, Final
+
+from raftcluster.assembly import process_protocol
+from raftcluster.errors import NotRunning, RaftclusterError, Refusal
+from raftcluster.internal.concurrency.threads import run_on_thread
+from raftcluster.internal.reporting import log_relay
+from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.system import forks
+from raftcluster.server.stoppable import LOOK_SECONDS
+from raftcluster.server.supervisor import Supervisor
+from raftcluster.transport import interpreter
+
+log = get_logger("raftcluster.service")
+
+PROGRAM: Final = "from raftcluster.cli.serve_child import main; main()"
+"""Python source for the child. Its arguments are the descriptor for its reports and, for `ps`, the data directory."""
+_READ_BYTES: Final = 65_536
+
+
+class NodeProcess:
+    """A child process that runs a node. A thread reads its reports, and sets the public attributes."""
+
+    def __init__(self, directory: str, supervisor: Supervisor) -> None:
+        """Start the process, which then waits for the message `start`. Raises `Refusal` if it cannot be started."""
+        self.parent = os.getpid()
+        self.has_started = False
+        self.postfix_line: str | None = None
+        self.start_is_over = threading.Event()
+        """Set when the node has started, or its process has exited."""
+        self.has_ended = False
+        """True once the node has stopped for whatever reason. `failure` is set before it."""
+        self.failure: RaftclusterError | None = None
+        """The error that has prevented the start, or has ended the node."""
+        self.closing_error: RaftclusterError | None = None
+        self._is_exit_expected = False
+        self._directory = directory
+        self._supervisor = supervisor
+        command = interpreter.command_with_own_imports(PROGRAM)
+        try:
+            self._start(command)
+        except OSError as error:
+            remedy = interpreter.REMEDY if error.filename else ""
+            raise Refusal(f"cannot start the node's process: {error}", subject="interpreter", remedy=remedy) from error
+
+    def _start(self, command: list[str]) -> None:
+        with ExitStack() as until_release, ExitStack() as until_read, ExitStack() as until_started:
+            # Both ends of this pipe stay open: closing either would release the lock, and a write cannot raise SIGPIPE.
+            standard_input, self._orders = _pipe(until_release, until_release)
+            fcntl.lockf(self._orders, fcntl.LOCK_EX)
+            self._reports, reporting = _pipe(until_read, until_started)
+            # In a session of its own, the child gets no signal from the terminal, such as Ctrl-C or Ctrl-Z.
+            self._process = subprocess.Popen(
+                [*command, str(reporting), self._directory],
+                stdin=standard_input,
+                pass_fds=[reporting],
+                start_new_session=True,
+            )
+            for descriptor in (standard_input, self._orders, self._reports):
+                forks.release(descriptor)  # Not earlier, because gevent's `Popen` runs the hooks of a fork.
+            self._reader = run_on_thread("raftcluster-child", self._follow)
+            until_read.pop_all()  # The reader closes its pipe.
+            self._lock = until_release.pop_all()
+
+    def send(self, kind: process_protocol.Kind, value: object = None) -> None:
+        """Send a message to the child. It is harmless if the child has exited."""
+        process_protocol.send(self._orders, kind, value)
+
+    def release(self) -> None:
+        """Make the child end as if this program had exited, without waiting for that. A second call does nothing."""
+        self._is_exit_expected = True
+        self._lock.close()
+
+    def join(self) -> None:
+        """Wait until the process has exited, and all its log records are queued."""
+        self._reader.result()
+
+    def _follow(self) -> None:
+        try:
+            for line in self._lines():
+                self._on_report(*process_protocol.parse(line))
+            if os.getpid() == self.parent:
+                self._on_exit(self._process.wait())
+        except Exception as error:
+            # Without a reader, the child could not report its end. So it ends now.
+            self.failure = RaftclusterError(f"the reports of the node's process cannot be read: {error!r}")
+            log.critical("%s", self.failure, exc_info=error)
+            self.release()
+        finally:
+            self.has_ended = True
+            self.start_is_over.set()
+
+    def _lines(self) -> Iterator[bytes]:
+        """Yield the child's reports until it has exited."""
+        waiting = select.poll()
+        waiting.register(self._reports, select.POLLIN)
+        unfinished = b""
+        with open(self._reports, "rb", buffering=0) as reports:
+            while os.getpid() == self.parent:  # Under gevent, this loop also survives in a fork.
+                # The pipe does not end while a fork of either process has its writing end.
+                has_exited = self._process.poll() is not None
+                if waiting.poll(0 if has_exited else 1000 * LOOK_SECONDS):
+                    if not (data := reports.read(_READ_BYTES)):
+                        return
+                    *lines, unfinished = (unfinished + data).split(b"\n")
+                    yield from lines
+                elif has_exited:
+                    return
+
+    def _on_report(self, kind: process_protocol.Kind, value: Any) -> None:
+        match kind:
+            case "log":
+                log_relay.relay(value)
+            case "notify":
+                self._supervisor.notify(value)
+            case "started":
+                self.postfix_line = value
+                self.has_started = True
+                self.start_is_over.set()
+            case "ended":
+                self.failure = process_protocol.revive_error(value)
+                self.has_ended = True
+            case "closed":
+                self._is_exit_expected = True
+                if self.has_started:
+                    self.closing_error = process_protocol.revive_error(value)
+                else:
+                    self.failure = process_protocol.revive_error(value)
+
+    def _on_exit(self, code: int) -> None:
+        if self._is_exit_expected:
+            return
+        if code < 0:
+            how = f"was killed by signal {-code} ({signal.strsignal(-code)})"
+        else:  # The code is 0 if the program has collected the status itself, as gunicorn does for any child.
+            how = f"has exited with code {code}" if code else "has died"
+        remedy = "look for the cause in the program's standard error and in the kernel's log, and restart the program"
+        death = NotRunning(f"the node's process {self._process.pid} {how}", subject=self._directory, remedy=remedy)
+        log.critical("%s", death)
+        if not self.has_ended:
+            self.failure = death
+
+
+def _pipe(closes_reading_end: ExitStack, closes_writing_end: ExitStack) -> tuple[int, int]:
+    """Return the reading and the writing end of a new pipe."""
+    reading, writing = os.pipe()
+    closes_reading_end.callback(os.close, reading)
+    closes_writing_end.callback(os.close, writing)
+    return reading, writing

@@ -1,0 +1,187 @@
+"""The child process of a `ServiceProcess`: runs a `Service` for as long as the parent wants it and exists."""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from raftcluster.assembly import process_protocol, service_process
+from raftcluster.assembly.service import Service
+from raftcluster.internal.concurrency.threads import log_error, run_on_thread
+from raftcluster.internal.reporting import log_relay
+from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.reporting.loggers import QueuedHandler, get_logger
+from raftcluster.internal.system import forks
+from raftcluster.internal.system.launcher import lock_holder
+from raftcluster.lifecycle.last_failure import noting_failure
+from raftcluster.server.supervisor import Supervisor
+
+log = get_logger("raftcluster.service")
+
+ENDING_SECONDS: Final = 20
+"""How long the process may outlive its program or its node. Giving up a vote takes up to half of this time."""
+_LOCK_LOOK_SECONDS: Final = 0.05
+_STANDARD_INPUT: Final = 0
+
+Prepare = Callable[[Path, str | None], dict[str, Any]]
+"""Prepares the process for the node in a directory, and returns the application as arguments of `Service`."""
+
+
+class _Parent(Supervisor):
+    """The program that has started this process, which also passes notifications on to systemd. Thread-safe."""
+
+    def __init__(self, reports: int) -> None:
+        super().__init__(is_enabled=False)
+        os.set_inheritable(reports, False)
+        forks.release(reports)
+        self._reports = reports
+        self._sending = threading.Lock()
+        self.is_gone = False
+
+    def send(self, kind: process_protocol.Kind, value: object = None) -> bool:
+        """Send a report. Return False if the program no longer exists."""
+        if not self.is_gone:
+            with self._sending, suppress(BrokenPipeError):
+                process_protocol.send(self._reports, kind, value)
+                return True
+        return False
+
+    def notify(self, state: str) -> None:
+        self.send("notify", state)
+
+
+class _ParentHandler(logging.Handler):
+    """Sends records to the parent, and to `fallback` once the parent is gone. Only the log's queue calls it."""
+
+    def __init__(self, parent: _Parent, fallback: logging.Handler) -> None:
+        super().__init__()
+        self._parent = parent
+        self._fallback = fallback
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        """Send the record without taking this handler's lock, for which Python would wait at exit."""
+        return self._parent.send("log", log_relay.describe_record(record)) or bool(self._fallback.handle(record))
+
+
+class _RelayingService(Service):
+    """A `Service` that notifies systemd through the parent."""
+
+    def __init__(self, path: Path, parent: _Parent, arguments: dict[str, Any]) -> None:
+        super().__init__(path, dedicated=True, **arguments)
+        self._supervisor = parent
+
+
+class ServiceChild:
+    """Runs the service on the main thread. Two other threads wait for the parent's orders, and for its end."""
+
+    def __init__(self, prepare: Prepare, fallback_log: logging.Handler) -> None:
+        """Connect to the parent. `fallback_log` gets the records that are logged after the parent's end."""
+        service_process.is_child = True
+        self._prepare = prepare
+        self._parent = _Parent(int(sys.argv[1]))
+        self._orders = open(_STANDARD_INPUT, "rb", buffering=0, closefd=False)  # noqa: SIM115
+        self._service: Service | None = None
+        self._has_started = False
+        self._is_stopped = False
+        self._is_closing = False
+        logging.root.addHandler(QueuedHandler(_ParentHandler(self._parent, fallback_log)))
+
+    def run(self) -> None:
+        """Run the node, and report its start and its end to the parent."""
+        _leave_signals_to_parent()
+        with process_queue().running():
+            run_on_thread("raftcluster-parent", self._end_with_parent).add_done_callback(log_error)
+            error = None
+            try:
+                self._serve()
+            except Exception as failure:  # noqa: BLE001 - The parent raises it.
+                error = failure
+            self._report("closed", error)
+        signal.alarm(ENDING_SECONDS)  # The application may have started a thread for which Python waits at exit.
+
+    def _serve(self) -> None:
+        if not (line := self._orders.readline()):
+            return
+        _, start = process_protocol.parse(line)
+        log_relay.set_levels(start["levels"])
+        run_on_thread("raftcluster-orders", self._follow_orders).add_done_callback(log_error)
+        path = Path(start["directory"])
+        with noting_failure(path):
+            arguments = self._prepare(path, start["app"]) | process_protocol.revive_arguments(start["arguments"])
+            self._service = service = _RelayingService(path, self._parent, arguments)
+        self._wait_for_directory(path)
+        if self._is_stopped:  # The order came before there was a service.
+            service.stop()
+        with service:
+            self._has_started = True
+            self._parent.send("started", service.postfix_line)
+            try:
+                # After `stop`, a service keeps answering until the program leaves its `with` block.
+                while not self._is_closing and not service.node.closed:
+                    service.wait()
+            except Exception as error:  # noqa: BLE001 - The parent raises it.
+                self._report("ended", error)
+            else:
+                self._report("ended", None)
+
+    def _report(self, kind: process_protocol.Kind, error: Exception | None) -> None:
+        if not self._parent.send(kind, process_protocol.describe_error(error)) and error is not None:
+            log.error("the node has failed: %s", error)
+
+    def _wait_for_directory(self, path: Path) -> None:
+        """Wait for the node of a killed program, which may still be closing when the program is started again."""
+        if holder := lock_holder(path):
+            log.warning("process %d still uses %s; waiting up to %d s for its end", holder, path, ENDING_SECONDS)
+            end = time.monotonic() + ENDING_SECONDS
+            while lock_holder(path) and time.monotonic() < end and not self._is_stopped:
+                time.sleep(_LOCK_LOOK_SECONDS)
+
+    def _follow_orders(self) -> None:
+        for line in self._orders:
+            kind, _ = process_protocol.parse(line)
+            self._stop(closing=kind == "close")
+
+    def _stop(self, *, closing: bool) -> None:
+        self._is_stopped = True
+        if closing:
+            self._is_closing = True
+        if self._service is not None:
+            self._service.stop()
+
+    def _end_with_parent(self) -> None:
+        fcntl.lockf(_STANDARD_INPUT, fcntl.LOCK_SH)
+        self._parent.is_gone = True
+        signal.alarm(ENDING_SECONDS)
+        if self._has_started:
+            log.warning("the program has ended without closing its node")
+            self._stop(closing=True)
+        else:
+            # Parts of a start cannot be interrupted, and a successor cannot see that it should wait for them. A node
+            # recovers from an exit at any point.
+            process_queue().flush()
+            os._exit(0)
+
+
+def _leave_signals_to_parent() -> None:
+    """Keep running on a signal that asks to stop.
+
+    A service manager may send it to all processes of the program, which needs its node until it has finished its own
+    work. A handler is used, because the node's own children would inherit SIG_IGN.
+    """
+
+    def note(number: int, _: object) -> None:
+        log.info("%s is ignored: the node stops with its program", signal.Signals(number).name)
+
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, note)
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())

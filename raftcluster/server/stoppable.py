@@ -1,0 +1,71 @@
+"""`stop`, `wait` and `await_stop`, which mean the same for a node in this process and for one in a child."""
+
+from __future__ import annotations
+
+import math
+import time
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Final
+
+from raftcluster.internal.waiting.queues import get_within
+from raftcluster.internal.waiting.wakes import TaskWake
+
+LOOK_SECONDS: Final = 0.5
+
+
+class Stoppable(ABC):
+    """Lets a program wait until it is told to stop, or until its node has ended."""
+
+    def __init__(self) -> None:
+        self._stop: SimpleQueue[bool] = SimpleQueue()
+        # The tasks in `await_stop`. `stop` removes those that it wakes.
+        self._awaiting: set[TaskWake] = set()
+
+    @abstractmethod
+    def _has_ended(self) -> bool:
+        """Return True if the node was closed or destroyed. If it has failed, raise its error."""
+
+    def stop(self) -> None:
+        """Make `wait` or `await_stop` return. Safe to call from any thread, and from a signal handler."""
+        self._stop.put(True)
+        for wake in self._awaiting.copy():
+            self._awaiting.discard(wake)
+            wake.signal()
+
+    def wait(self, deadline: float = math.inf) -> bool:
+        """Wait until the service should shut down, for at most `deadline` seconds.
+
+        Returns:
+            True after `stop`, or when the node was destroyed with its cluster. False on timeout.
+
+        Raises:
+            RaftclusterError: The node has failed with this error.
+        """
+        end = time.monotonic() + deadline
+        while not self._has_ended():
+            with suppress(Empty):
+                return get_within(self._stop, max(0, min(LOOK_SECONDS, end - time.monotonic())))
+            if time.monotonic() >= end:
+                return False
+        return True
+
+    async def await_stop(self, deadline: float = math.inf) -> bool:
+        """The asyncio form of `wait`, with the same result and errors.
+
+        It uses no thread, so cancellation and Ctrl-C end it immediately. Canceling it does not stop the service.
+        """
+        end = time.monotonic() + deadline
+        wake = TaskWake()
+        self._awaiting.add(wake)
+        try:
+            while not self.wait(0) and wake in self._awaiting:
+                left = end - time.monotonic()
+                if left <= 0:
+                    return False
+                await wake.wait(min(LOOK_SECONDS, left))
+                wake.clear()
+            return True
+        finally:
+            self._awaiting.discard(wake)
