@@ -9,20 +9,17 @@ makes the calls. The exit code is 1 if a check has failed.
 import argparse
 import asyncio
 import itertools
-import multiprocessing
-import signal
 import socket
 import sys
 import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from multiprocessing.connection import Connection
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import raftcluster
-from raftcluster import Mail, Node, Verdict
+from raftcluster import Mail, Node, ServiceProcess, Verdict
 
 TASKS = 200
 LIST_SIZE = 500
@@ -90,31 +87,16 @@ def free_address() -> str:
         return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
-def run_member(directory: Path, first: str, token: str, parent: Connection) -> None:
-    """Join the cluster, and run a node until the parent closes the pipe or dies."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
-    raftcluster.join(directory, address=first, token=token, node=directory.name, listen=free_address())
-    with Node.open(directory, nameservers="none"), suppress(EOFError, ConnectionError):
-        parent.send("ready")
-        parent.recv()
-
-
 @contextmanager
 def three_nodes(directory: Path) -> Iterator[Node]:
     """Form a cluster, and yield its first node. The mail is made up, so the nodes look up no SPF records."""
-    context = multiprocessing.get_context("spawn")  # A process with an open node must not fork.
     first = free_address()
     raftcluster.init(directory / "mx1", cluster="benchmark", node="mx1", listen=first)
     with ExitStack() as members, Node.open(directory / "mx1", nameservers="none") as node:
         for name in ("mx2", "mx3"):
             token = str(node.members.invite(name, addresses=["127.0.0.1"]))
-            ours, theirs = context.Pipe()
-            process = context.Process(target=run_member, args=(directory / name, first, token, theirs))
-            process.start()
-            theirs.close()
-            members.callback(process.join)
-            members.callback(ours.close)
-            ours.recv()
+            raftcluster.join(directory / name, address=first, token=token, node=name, listen=free_address())
+            members.enter_context(ServiceProcess(directory / name, policy=None, nameservers="none"))
         yield node
 
 
