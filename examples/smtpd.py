@@ -46,11 +46,10 @@ class Handler:
     def configure(self, values: Mapping[str, Any], revision: int) -> None:
         """Take the cluster's settings, as soon as the node has them and after each change.
 
-        `register` needs the node, so it is called here and not at the start. If it raises, the worker calls this
-        function again. For a type that the cluster knows already, it changes nothing and needs no quorum.
+        `load` needs the node, so it is called here and not at the start. If it raises, the worker calls this function
+        again. For a type that the cluster knows already, it needs no quorum.
         """
-        self._worker.config.register("smtpd", Settings)
-        self._settings = self._worker.config.load("smtpd")
+        self._settings = self._worker.config.load("smtpd", Settings)
 
     async def handle_exception(self, error: Exception) -> str:
         """Have the client try again after any error. aiosmtpd would answer 500, and the mail would bounce."""

@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from raftcluster import codec
 from raftcluster.codec import Value
@@ -55,7 +55,14 @@ from raftcluster.config.rules import (
     pack_value,
     weigh,
 )
-from raftcluster.config.typed_settings import TypedSettings, check_required, check_schemas, read_values
+from raftcluster.config.typed_settings import (
+    AsyncLoad,
+    Model,
+    TypedSettings,
+    check_required,
+    check_schemas,
+    read_values,
+)
 from raftcluster.config.uploads import Peers, Upload
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
@@ -335,19 +342,32 @@ class Config:
 
     aunregister = twin(unregister)
 
-    def load(self, prefix: str, *, node: str | None = None, consistency: Consistency = "local") -> Any:
-        """Return the values below `prefix` as an instance of the type that was registered for it.
+    def load(
+        self,
+        prefix: str,
+        model: type[Model] | None = None,
+        *,
+        node: str | None = None,
+        consistency: Consistency = "local",
+    ) -> Model:
+        """Return the values below `prefix` as an instance of their type. A field whose key is not set has its default.
 
-        The values are those that apply on this node, or on the node with the name `node`. A field whose key is not set
-        has its default.
+        Args:
+            prefix: The part of the keys before their last `/`.
+            model: A msgspec struct or a pydantic model. If this process has no type for `prefix` yet, `model` is
+                registered as version 1. To give it a higher version, call `register` first. Without `model`, the type
+                is the one that this process has registered.
+            node: The name of the node whose values are returned. The default is this node.
+            consistency: How fresh the values must be.
 
         Raises:
-            Rejected: This process has not registered a type for `prefix`.
-            InvalidValue: The type does not accept the values.
+            Rejected: This process has registered another type for `prefix`, or has none and `model` is not given.
+            InvalidValue: The type does not accept the values, or the cluster has another type as version 1.
+            Unavailable: The type is new to the cluster, and there is no quorum to register it.
         """
-        return self._typed.load(prefix, node, consistency)
+        return cast(Model, self._typed.load(prefix, model, node, consistency, core_limits.CALL_SECONDS))
 
-    aload = twin(load)
+    aload = cast(AsyncLoad, twin(load))
 
     def schemas(self, *, consistency: Consistency = "local") -> list[Schema]:
         """Return the schemas of all registered types, sorted by prefix."""

@@ -9,23 +9,33 @@ from __future__ import annotations
 import enum
 import re
 import sys
+import time
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence, Set
-from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.config.machine import NAME, SCHEMAS, VALUES, Schema, read_schema
 from raftcluster.config.paging import PageBudget
 from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
-from raftcluster.config.rules import InvalidValue, override, shared_key
+from raftcluster.config.rules import KINDS, InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
-from raftcluster.errors import Rejected
+from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.limits import CALL_SECONDS
+from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    Model = TypeVar("Model", default=Any)  # Without a model, `load` returns `Any`.
+else:
+    Model = typing.TypeVar("Model")
 
 _REFERENCE: Final = "#/$defs/"
 _DESCRIBED: Final = (
@@ -43,6 +53,8 @@ _INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
 _PYDANTIC_INTEGER_PATTERN: Final = "[-+]?[0-9]+"
 """Pattern for integer dict keys in a pydantic model. Unlike msgspec, pydantic accepts leading zeros and any length."""
 _RAISE_VERSION: Final = "if the program's type allows this now, register it with a higher version"
+_OTHER_TYPE_REMEDY: Final = "raise its version"
+"""The remedy with which the state machine rejects a second type of the same version. It is replicated, and so fixed."""
 
 ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
 """A function that runs `read_values` on the node."""
@@ -58,13 +70,21 @@ A node's name maps to that node's overrides, and `_CLUSTER` maps to the cluster-
 log = get_logger("raftcluster.config")
 
 
+class AsyncLoad(Protocol):
+    """The signature of `aload`. In the one that `twin` derives, mypy loses the default of `Model`."""
+
+    async def __call__(
+        self, prefix: str, model: type[Model] | None = None, *, node: str | None = None, consistency: Consistency = ...
+    ) -> Model: ...
+
+
 class TypedSettings:
     """The settings types that this process has registered. Thread-safe."""
 
     def __init__(
         self,
         register: Callable[[str, Value, int, float], int],
-        values: ReadValues,
+        values: Callable[..., Mapping[str, Value]],
     ) -> None:
         """Create an empty registry.
 
@@ -95,15 +115,47 @@ class TypedSettings:
         """Return True if this process has registered a type for this prefix."""
         return prefix in self._models
 
-    def load(self, prefix: str, node: str | None, consistency: Consistency = "local") -> Any:
-        """Return the values below `prefix` as an instance of the registered type. See `Config.load`."""
-        model = self._models.get(prefix)
-        if model is None:
-            raise Rejected(f"no type was registered for {prefix}", subject=prefix, remedy="register it first")
+    def load(self, prefix: str, model: type | None, node: str | None, consistency: Consistency, deadline: float) -> Any:
+        """Return the values below `prefix` as an instance of their type. See `Config.load`.
+
+        If `model` has to be registered first, the registration and the read share `deadline`.
+        """
+        read = self._values
+        if model is not None and prefix not in self._models:
+            # Threads that get here together each register the type. That is idempotent, and a lock would make one
+            # thread wait for another's deadline, and could stay locked in a forked child.
+            end = time.monotonic() + deadline
+            self._register_first_version(prefix, model, deadline)
+            read = partial(read, deadline=max(end - time.monotonic(), 0.001))
+        registered = self._models.get(prefix)
+        if registered is None:
+            remedy = "pass the type to load, or register it first"
+            raise Rejected(f"no type was registered for {prefix}", subject=prefix, remedy=remedy)
+        if model is not None and model is not registered:
+            raise Rejected(
+                f"this process has registered {registered!r:.80} for {prefix}, and not {model!r:.80}",
+                subject=prefix,
+                remedy="use one class for a prefix, or call config.register to replace it",
+            )
         try:
-            return instance_of(model, prefix, self._values(prefix, node, consistency))
+            return instance_of(registered, prefix, read(prefix, node, consistency))
         except InvalidValue as error:
             raise InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY) from None
+
+    def _register_first_version(self, prefix: str, model: type, deadline: float) -> None:
+        """Register `model` as version 1, and raise errors that make sense to the caller of `load`."""
+        try:
+            self.register(prefix, model, 1, deadline)
+        except OutcomeUnknown as error:  # The next `load` registers again, so the outcome does not matter.
+            raise Unavailable(error.message, subject=prefix, remedy="try again") from error
+        except Rejected as error:
+            if error.remedy != _OTHER_TYPE_REMEDY:
+                raise by_code(error, KINDS) from error
+            raise InvalidValue(
+                f"the fields of {model.__name__} differ from those that the cluster has for version 1 of {prefix}",
+                subject=prefix,
+                remedy=f'call config.register("{prefix}", {model.__name__}, version=2) before load',
+            ) from error
 
     def check(
         self,
@@ -286,12 +338,15 @@ def check_required(
                 )
 
 
-def read_values(host: Host, /, prefix: str, node: str | None, consistency: Consistency) -> dict[str, Value]:
+def read_values(
+    host: Host, /, prefix: str, node: str | None, consistency: Consistency, deadline: float = CALL_SECONDS
+) -> dict[str, Value]:
     """Return the values below `prefix` that are in effect on `node`, by field name.
 
     For `node`, None means this node, and "" the cluster's values without any overrides.
     """
-    if host.query(NAME, lambda tables, _: read_schema(tables, prefix), consistency=consistency) is None:
+    schema = host.query(NAME, lambda tables, _: read_schema(tables, prefix), consistency=consistency, deadline=deadline)
+    if schema is None:
         return {}
     # The state machine accepts no other keys below the prefix than the schema's fields.
     copy = PrefixCopy()

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final, cast
 
 from raftcluster.calls.preparation import Preparation
 from raftcluster.calls.releases import NodeTooOld
@@ -20,10 +20,11 @@ from raftcluster.config.reconciler import Apply, ConfigCallback, ConfigReconcile
 from raftcluster.config.registration import is_covered_by, version_of
 from raftcluster.config.remote import CHANGED, UPDATES, RemoteConfig
 from raftcluster.config.rules import NODES, InvalidValue, check_prefix, is_local, shared_key
-from raftcluster.config.typed_settings import TypedSettings
+from raftcluster.config.typed_settings import AsyncLoad, Model, TypedSettings
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency
+from raftcluster.internal.limits import CALL_SECONDS
 from raftcluster.internal.waiting.aio import twin
 
 POLL_SECONDS: Final = 0.5
@@ -34,7 +35,7 @@ class WorkerConfig(RemoteConfig):
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
-        self._typed = TypedSettings(self._register_schema, partial(_read_values, client.call))
+        self._typed = TypedSettings(self._register_schema, self._read_values)
         self._reconciler = _PollingReconciler(client)
         self._reconciler_lock = threading.Lock()
 
@@ -42,12 +43,21 @@ class WorkerConfig(RemoteConfig):
         """Register a type whose fields are the keys below a prefix. See `Config.register`."""
         return self._typed.register(prefix, model, version, deadline)
 
-    def load(self, prefix: str, *, node: str | None = None, consistency: Consistency = "local") -> Any:
-        """Return the values below `prefix` as an instance of the type this worker registered. See `Config.load`."""
-        return self._typed.load(prefix, node, consistency)
+    def load(
+        self,
+        prefix: str,
+        model: type[Model] | None = None,
+        *,
+        node: str | None = None,
+        consistency: Consistency = "local",
+    ) -> Model:
+        """Return the values below `prefix` as an instance of `model`, registering it if need be. See `Config.load`."""
+        timeout = self._client.timeout
+        deadline = CALL_SECONDS if timeout is None else timeout
+        return cast(Model, self._typed.load(prefix, model, node, consistency, deadline))
 
     aregister = twin(register)
-    aload = twin(load)
+    aload = cast(AsyncLoad, twin(load))
 
     def apply(
         self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False
@@ -100,6 +110,12 @@ class WorkerConfig(RemoteConfig):
         """Drop the `apply` callbacks in a forked child. They stay with the parent, which has their thread."""
         self._reconciler = _PollingReconciler(self._client)
         self._reconciler_lock = threading.Lock()
+
+    def _read_values(
+        self, prefix: str, node: str | None, consistency: Consistency, deadline: float | None = None
+    ) -> Value:
+        call = self._client.call if deadline is None else Preparation(self._client, deadline).read
+        return _read_values(call, prefix, node, consistency)
 
     def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
         try:
