@@ -13,6 +13,12 @@ from raftcluster.codec import Value
 MEMBERS = 1_000  # of one group; what a machine does per call is bounded
 
 
+class GroupRefused(Rejected):
+    """The change can never be made. A caller of `propose` gets a plain `Rejected`, and knows it by this `code`."""
+
+    code = "group-refused"
+
+
 class Groups:
     """Commands: ["add" | "remove", group, address] -> whether it changed anything."""
 
@@ -28,22 +34,24 @@ class Groups:
                 if verb == "remove":
                     tables.delete("members", key)
                 elif len(members(tables, group)) >= MEMBERS:
-                    raise Rejected(f"{group} has {MEMBERS} members already", subject=group, remedy="remove some")
+                    raise GroupRefused(f"{group} has {MEMBERS} members already", subject=group, remedy="remove some")
                 else:
                     tables.put("members", key, str(time).encode())
                 return True
             case _:
-                raise Rejected("malformed command", subject=self.name)
+                raise GroupRefused("malformed command", subject=self.name)
 
     def tick(self, tables: Tables, time: int) -> None:
         """Members do not expire."""
 
 
 def row(group: str, address: str) -> bytes:
-    """The key of a member: group, zero byte, address. Raises `Rejected`."""
+    """The key of a member: group, zero byte, address. Raises `GroupRefused`."""
     key = f"{group}\0{address}".encode("utf-8", "replace")
     if not group or not address or "\0" in group + address or len(key) > 400:
-        raise Rejected("group and address are not empty, and not longer than 400 bytes together", subject=group[:80])
+        raise GroupRefused(
+            "group and address are not empty, and not longer than 400 bytes together", subject=group[:80]
+        )
     return key
 
 

@@ -15,6 +15,12 @@ from raftcluster.objects import Replicated, Table, command, read
 MOST_JOBS = 100
 
 
+class JobRefused(Rejected):
+    """The job cannot be watched. Unlike other kinds of `Rejected`, this never means that the node is down."""
+
+    code = "job-refused"
+
+
 @dataclass(frozen=True)
 class Run:
     """The last run of a job: its host, and the cluster time by which the next one is due."""
@@ -26,14 +32,15 @@ class Run:
 class Jobs(Replicated, name="watchdog"):
     """The last run of each job, which all hosts know."""
 
+    errors = (JobRefused,)
     runs = Table(Run)
 
     @command
     def record(self, job: str, host: str, within: float) -> None:
         if not within > 0:
-            raise Rejected(f"{job} cannot be due in {within} s", subject="within", remedy="give a positive number")
+            raise JobRefused(f"{job} cannot be due in {within} s", subject="within", remedy="give a positive number")
         if job not in self.runs and len(self.runs) >= MOST_JOBS:
-            raise Rejected(f"{MOST_JOBS} jobs are watched already", subject=job, remedy="forget one")
+            raise JobRefused(f"{MOST_JOBS} jobs are watched already", subject=job, remedy="forget one")
         self.runs[job] = Run(host, self.now + within)
 
     @command

@@ -32,21 +32,11 @@ from fastapi import FastAPI, HTTPException, Request
 from fastapi.encoders import jsonable_encoder
 from fastapi.responses import JSONResponse
 
-from raftcluster import (
-    LeaseHeld,
-    LeaseLost,
-    Node,
-    OutcomeUnknown,
-    RaftclusterError,
-    Rejected,
-    Roster,
-    Service,
-    Unavailable,
-    once,
-)
+from raftcluster import Node, OutcomeUnknown, RaftclusterError, Roster, Service, Unavailable, once
 from raftcluster.objects import DeadLetter, Delivery, Queue
 
 MAX_ATTEMPTS: Final = 5
+MAX_ARTICLE_CHARACTERS: Final = 1_000
 LOCK_WAIT_SECONDS: Final = 60.0
 
 log = logging.getLogger("shop")
@@ -132,6 +122,8 @@ def create_app(shop: Shop) -> FastAPI:
     @app.post("/orders", status_code=202)
     async def post_order(order: Order) -> None:
         """Accept an order. After the status 503, send the same order again, to any host."""
+        if len(order.article) > MAX_ARTICLE_CHARACTERS or not order.article.isprintable():
+            raise HTTPException(422, f"an article has at most {MAX_ARTICLE_CHARACTERS} printable characters")
         await shop.accept(order)
 
     @app.get("/orders/count")
@@ -160,9 +152,8 @@ def create_app(shop: Shop) -> FastAPI:
 
     @app.exception_handler(RaftclusterError)
     async def answer_error(request: Request, error: RaftclusterError) -> JSONResponse:
-        is_temporary = isinstance(error, Unavailable | LeaseHeld | LeaseLost)
-        is_bad_request = isinstance(error, Rejected) and not is_temporary
-        return JSONResponse({"detail": str(error)}, status_code=422 if is_bad_request else 503)
+        """Have the client try again. Even a `Rejected` may only mean that the cluster is not ready."""
+        return JSONResponse({"detail": str(error)}, status_code=503)
 
     return app
 

@@ -10,6 +10,8 @@ Three subclasses are exceptions to the rule of their base class, so catch them f
 * `TryAgain`, a `Rejected`: It was not applied, but may succeed later.
 * `NotRunning`, both a `Rejected` and an `Unavailable`: It was not sent, and may succeed once the node has started.
 
+So `except Rejected` also catches an outage. For a permanent answer, catch a subclass that your own command raises.
+
 A `Refusal` is a kind of `Rejected` caused by the environment, such as a directory, a port, a certificate or a disk. An
 error's `subject` names what it is about, and its `remedy` suggests a fix.
 """

@@ -39,8 +39,8 @@ class Replicated:
 
     `Limits()` is the state machine, which you pass to a node in `machines=`. `Limits(node)` and `Limits(worker)` are
     handles, through which any thread may call the methods and read the tables. For asyncio, each command and read of a
-    handle has a twin prefixed with `a`: `await limits.atake(...)`. Type checkers know it only as
-    `limits.take.acall(...)`.
+    handle has the method `acall`: `await limits.take.acall(...)`. `limits.atake(...)` is the same, but type checkers do
+    not know it.
     """
 
     errors: ClassVar[Sequence[type[Rejected]]] = ()

@@ -237,6 +237,31 @@ def test_command_examples_give_the_documented_results(
     assert limits.Limits(node).sent["carla"] == 10
 
 
+@pytest.mark.slow
+def test_seat_example_answers_permanently_only_to_its_own_error(load: Load, start: Callable[..., Cluster]) -> None:
+    page = load("commands")
+    cluster = start(page.Seats)
+    with raftcluster.Worker(cluster.worker(0).path, patience=0) as worker:
+        seats = page.Seats(worker, deadline=SECONDS)
+        assert page.reply(seats, 7, "anna").startswith("250")
+        assert page.reply(seats, 7, "ben").startswith("550")
+        assert page.reply(page.Seats(cluster[0]), 7, "ben").startswith("550")
+        with pytest.raises(page.SeatTaken):
+            asyncio.run(seats.book.acall(7, "ben"))
+
+        cluster.stop(0)
+        eventually(lambda: is_not_running(lambda: seats.free([8])))
+        assert page.reply(seats, 8, "ben").startswith("451")
+
+
+def is_not_running(call: Callable[[], object]) -> bool:
+    try:
+        call()
+    except raftcluster.RaftclusterError as error:
+        return isinstance(error, raftcluster.NotRunning)
+    return False
+
+
 def test_batch_example_returns_a_result_or_error_per_call(
     load: Load, limits: ModuleType, start: Callable[..., Cluster]
 ) -> None:

@@ -4,7 +4,7 @@ Each mistake has a comment that ignores it, and a comment that ignores nothing i
 """
 
 from dataclasses import dataclass
-from typing import assert_type
+from typing import Any, assert_type
 
 from raftcluster import Client, Mail, Node, Rejected, Worker, types
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
@@ -96,6 +96,15 @@ async def with_wrong_fields(worker: Worker, client: Client) -> None:
     assert_type((await worker.notifications.alist())[0]["position"], int)
     print(worker.quarantine.settings().retention)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
     print(client.members.get("mx1")["adress"])  # type: ignore[misc]  # pyright: ignore[reportGeneralTypeIssues]
+
+
+async def typed_settings(node: Node, worker: Worker) -> None:
+    assert_type(node.config.load("user", User), User)
+    assert_type(worker.config.load("user", User), User)
+    assert_type(await node.config.aload("user", User), User)
+    assert_type(await worker.config.aload("user", User, consistency="linearizable"), User)
+    assert_type(worker.config.load("user"), Any)
+    assert_type(await worker.config.aload("user"), Any)
 
 
 def with_incomplete_mail() -> None:
