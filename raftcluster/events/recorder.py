@@ -93,7 +93,9 @@ class Recorder:
     def _emit(self, event: Event) -> Event:
         self.outlet.send(event)
         level = logging.WARNING if SEVERITIES[event.kind.severity] <= SEVERITIES["warning"] else logging.INFO
-        log.log(level, "%s: %s", event.kind.name, event.message)
+        # Error trackers group records by their template, so the event's name is part of it.
+        template = event.kind.name.replace("%", "%%") + ": %s"
+        log.log(level, template, event.message)
         return event
 
     def _write_unwritten(self) -> None:

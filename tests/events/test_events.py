@@ -87,6 +87,15 @@ def test_recording_an_unknown_event_or_field_raises_an_error(tmp_path: Path, nam
     assert not (tmp_path / "events.log").exists()
 
 
+def test_each_kind_of_event_has_its_own_log_template(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "raftcluster.events")
+    recorder = Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE)
+    events = [recorder.write("node-failed", reason=reason) for reason in ("a", "100%s")]
+    events.append(recorder.write("node-stopped"))
+    assert [each.msg for each in caplog.records] == ["node-failed: %s", "node-failed: %s", "node-stopped: %s"]
+    assert caplog.messages == [f"{each.kind.name}: {each.message}" for each in events]
+
+
 def test_control_characters_in_event_messages_are_replaced(tmp_path: Path) -> None:
     Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE).write("node-failed", reason="a\nb\x1b[31m\udcff")
     (line,) = (tmp_path / "e").read_bytes().splitlines()
