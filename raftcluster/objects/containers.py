@@ -214,14 +214,22 @@ class Dict(_Container[K, V]):
         return value
 
     def __getitem__(self, key: K) -> V:
-        return self.table[key]
+        try:
+            return self.table[key]
+        except NoSuchKey:
+            if not self._context.is_handle:  # In a command, the error's text is replicated, and must stay as released.
+                raise
+            raise self.__no_such_key(key) from None
 
     def __setitem__(self, key: K, value: V) -> None:
         self.set(key, value)
 
     def __delitem__(self, key: K) -> None:
         if not self.delete(key):
-            raise NoSuchKey(f"{self.name} has no key {key!a:.100}", subject=self.name)
+            raise self.__no_such_key(key)
+
+    def __no_such_key(self, key: K) -> NoSuchKey:
+        return NoSuchKey(f"{self.name} has no key {key!a:.100}", subject=self.name)
 
 
 class Set(_Container[K, None]):

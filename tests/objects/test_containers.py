@@ -27,6 +27,23 @@ class Sizes(Dict[str, int], name="sizes"):
     def keep(self, key: str, ttl: float | None = None, expires: float | None = None) -> None:
         self.table.set(key, 2, ttl=ttl, expires=expires)
 
+    @command
+    def double(self, key: str) -> None:
+        self[key] *= 2
+
+
+def test_missing_key_of_a_dict_names_the_dict():
+    sizes, _ = handle(Sizes)
+    with pytest.raises(NoSuchKey, match="sizes has no key 'a'") as caught:
+        sizes["a"]
+    assert caught.value.subject == "sizes"
+
+
+def test_missing_key_in_a_command_keeps_its_replicated_text():
+    sizes, _ = handle(Sizes)
+    with pytest.raises(NoSuchKey, match="table has no key 'a'"):
+        sizes.double("a")
+
 
 def test_counter_set_returns_the_previous_value():
     visits, _ = handle(Visits)
