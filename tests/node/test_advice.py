@@ -139,6 +139,26 @@ def test_rejoin_is_suggested_only_when_the_majority_is_unreachable(
     assert (way_back is not None) == may_be_left_behind
 
 
+@pytest.mark.parametrize(
+    ("voters", "refusing", "faulty"),
+    [
+        ("mx1 mx2 mx3", "mx2 mx3", "mx1"),
+        ("mx1 mx2 mx3", "mx2", "mx2"),
+        ("mx2", "mx2", "mx1"),
+        ("mx1", "mx2", "mx2"),
+    ],
+)
+def test_refused_link_is_corrected_on_the_host_that_disagrees_with_the_majority(
+    voters: str, refusing: str, faulty: str
+) -> None:
+    standings = dict.fromkeys(["mx1", *voters.split()], MemberStanding.UP)
+    standings |= dict.fromkeys(refusing.split(), MemberStanding.OUTSIDE)
+    refusals = dict.fromkeys(refusing.split(), "schemas differ")
+    step = advice_for(Situation("mx1", standings, voters.split(), voters.split(), refusals=refusals))
+    (command,) = step["alternatives"][0]["commands"]
+    assert (step["host"], command["host"], command["text"]) == (faulty, faulty, "correct this: schemas differ")
+
+
 def test_rejoin_is_suggested_only_when_enough_members_are_up() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.REMOVED, "mx3": MemberStanding.SILENT}
     situation = Situation("mx2", standings, standings, standings)
