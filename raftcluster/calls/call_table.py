@@ -31,6 +31,7 @@ from raftcluster.calls.call import Call, Resumption, Right, Run
 from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
 from raftcluster.internal.waiting.call_threads import in_thread
@@ -243,7 +244,10 @@ def _client(owner: Any) -> StreamClient:
 
 
 def _binder(api: Callable[..., object]) -> Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]:
-    """Return a function that maps arguments to parameter names, raising `TypeError` as a call of `api` would."""
+    """Return a function that maps arguments to parameter names, raising `TypeError` as a call of `api` would.
+
+    It also applies the rule of `plain_arguments`.
+    """
     code = inspect.unwrap(api).__code__
     positional = code.co_varnames[1 : code.co_argcount]
     accepted: set[tuple[object, ...]] = set()
@@ -255,6 +259,9 @@ def _binder(api: Callable[..., object]) -> Callable[[tuple[Any, ...], dict[str, 
             inspect.signature(api).bind(None, *arguments, **more)
             if len(accepted) < _MAX_CACHED_PATTERNS:
                 accepted.add(pattern)
-        return dict(zip(positional, arguments, strict=False), **more)
+        given = dict(zip(positional, arguments, strict=False), **more)
+        if are_scalars(given.values()):
+            return given
+        return {name: plain_argument(api, name, each) for name, each in given.items()}
 
     return by_name

@@ -70,6 +70,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_deadline, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import by_code
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
@@ -77,6 +78,7 @@ from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, Strea
 from raftcluster.machine import ReadTables
 
 
+@plain_arguments()
 class Config:
     """The cluster's configuration, available as `node.config`.
 

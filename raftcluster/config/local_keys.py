@@ -9,6 +9,7 @@ from typing import Protocol
 from raftcluster.codec import Value, unpack
 from raftcluster.config.rules import check_local_key, pack_value
 from raftcluster.errors import Rejected
+from raftcluster.internal.plain_arguments import plain_arguments
 
 Check = Callable[[Mapping[str, Value]], object]
 
@@ -30,6 +31,7 @@ class LocalRows(Protocol):
     def close(self) -> None: ...
 
 
+@plain_arguments()
 class LocalConfig:
     """A node's own unreplicated values, such as schedules, available as `node.config.local`.
 

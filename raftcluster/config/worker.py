@@ -25,11 +25,13 @@ from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.limits import CALL_SECONDS
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.waiting.aio import twin
 
 POLL_SECONDS: Final = 0.5
 
 
+@plain_arguments()
 class WorkerConfig(RemoteConfig):
     """`Node.config` as seen from a worker."""
 

@@ -9,6 +9,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers, twin
 from raftcluster.internal.waiting.lines import Lines
@@ -20,6 +21,7 @@ LEASE_SECONDS: Final = 15.0
 """Default TTL of a lease, long enough to survive a few missed renewals and a leader change."""
 
 
+@plain_arguments()
 class Leases:
     """Factory for leases, each of which has at most one holder in the cluster. Available as `node.lease`.
 

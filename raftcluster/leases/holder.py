@@ -37,6 +37,7 @@ from raftcluster.internal.concurrency.context_variables import start_without_con
 from raftcluster.internal.concurrency.supervision import join_thread
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.confinement import refuse_waiting
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import current_caller, exempt_from_once, request_id
 from raftcluster.internal.system import forks
@@ -63,6 +64,7 @@ def boot_seconds() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
+@plain_arguments("check")
 class Lease:
     """One holder's claim to a lease, as returned by `node.lease(...)`.
 

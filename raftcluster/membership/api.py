@@ -20,6 +20,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import InProgress, OutcomeUnknown, Rejected, Removed, TryAgain, Unavailable
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id, exempt_from_once, outside_once
@@ -76,6 +77,7 @@ list_ = list
 """Alias of the built-in `list`, which the method `Members.list` shadows inside its class."""
 
 
+@plain_arguments()
 class Members:
     """Lists and changes the members of the cluster. Available as `node.members`, on any node and from any thread.
 
@@ -826,6 +828,7 @@ class Members:
     amove = twin(move)
 
 
+@plain_arguments()
 class Tokens:
     """Lists and revokes the tokens created by `node.members.invite`. Available as `node.tokens`.
 

@@ -20,6 +20,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import InProgress, RaftclusterError, Unavailable
 from raftcluster.internal.arguments import is_address, to_names
 from raftcluster.internal.host import Host
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import is_file
 from raftcluster.internal.waiting.aio import twin
@@ -128,6 +129,7 @@ class Hierarchy:
     generations: list[GenerationSummary]
 
 
+@plain_arguments()
 class Certs:
     """Shows and renews the cluster's certificates. Available as `node.certs`.
 

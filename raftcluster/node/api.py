@@ -22,6 +22,7 @@ from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Errors, Host
 from raftcluster.internal.machines.scoped_tables import run_scoped
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.request_ids import draws_one_id, from_uuid, request_id
 from raftcluster.internal.waiting.aio import twin
@@ -59,6 +60,7 @@ from raftcluster.verification.verifier import Verifier
 T = TypeVar("T")
 
 
+@plain_arguments("propose", "submit", "submit_many", "query")
 class CoreNodeApi(Closing):
     """The API of a running node. The subclass `CoreNode` builds the components that are declared here."""
 

@@ -12,6 +12,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_utf8, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
@@ -36,6 +37,7 @@ NOTIFICATION_SECONDS: Final = 7 * 86_400.0
 """Default lifetime of a notification: one week."""
 
 
+@plain_arguments()
 class Notifications:
     """The cluster's stream of notifications, available as `node.notifications`.
 

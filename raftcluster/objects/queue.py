@@ -27,6 +27,7 @@ from raftcluster.codec import pack
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.plain_arguments import refuse_timedelta
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.completions import complete
@@ -811,4 +812,5 @@ def _check_delay(delay: float) -> None:
 
 def _to_seconds(wait: float | None) -> float:
     """Convert the `wait` argument to seconds. None and NaN mean infinity."""
+    refuse_timedelta("wait", wait)
     return math.inf if wait is None or math.isnan(wait) else wait

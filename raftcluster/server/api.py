@@ -24,6 +24,7 @@ from raftcluster.errors import FrameError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.host import Completion, Consistency
+from raftcluster.internal.plain_arguments import refuse_timedelta
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.leaders import Leaders
 from raftcluster.internal.waiting.lines import Lines
@@ -350,6 +351,7 @@ async def _query(
     deadline: float,
 ) -> T:
     """Run a client's query, fetching its rows through `call`. `deadline` covers all of those calls together."""
+    refuse_timedelta("consistency", consistency)
     check_deadline(deadline)
     end = time.monotonic() + deadline
 

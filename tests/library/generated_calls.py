@@ -208,6 +208,12 @@ def edge_steps(parts: Any) -> Iterator[Step]:
                 yield Step(path, {**usual, name: value})
 
 
+def usual_arguments(path: str, parts: Any) -> dict[str, Any]:
+    """Return a valid value for each named parameter of a call."""
+    parameters = _parameters(path, parts).values()
+    return {each.name: usual_value(path, each.name) for each in parameters if each.kind is not each.VAR_KEYWORD}
+
+
 def usual_value(path: str, name: str) -> Any:
     """Return a valid value for a parameter of a call."""
     return _values_in(VALUES, path, name)[0]

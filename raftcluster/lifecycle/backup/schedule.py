@@ -26,6 +26,7 @@ from raftcluster.internal.arguments import invalid, to_seconds
 from raftcluster.internal.concurrency.background import BackgroundTask
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.lifecycle.backup.file import Summary, save, summarize
@@ -80,6 +81,7 @@ def _checked(value: Value) -> _Schedule:
     return _Schedule(folder, every, keep, with_mail)
 
 
+@plain_arguments()
 class ScheduledBackups:
     """The backups that this node writes automatically. Available as `node.backups`.
 

@@ -22,6 +22,7 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack, with_text
@@ -74,6 +75,7 @@ class HostResult(NamedTuple):
     """The cause of a failure, or why Postfix may not notice a file that was written."""
 
 
+@plain_arguments()
 class SharedFiles:
     """The files that every mail host has, such as Postfix's tables.
 

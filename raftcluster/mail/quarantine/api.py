@@ -19,6 +19,7 @@ from raftcluster.internal.arguments import check_utf8, to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id, outside_once
 from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.internal.waiting.aio import twin
@@ -79,6 +80,7 @@ assert config_limits.CONFIG_VALUE_BYTES + limits.QUARANTINE_ENVELOPE_BYTES < cor
 assert QUARANTINE_PAGE_BYTES + limits.QUARANTINE_ENVELOPE_BYTES < core_limits.FRAME_BYTES, "A page fits a frame."
 
 
+@plain_arguments()
 class Quarantine:
     """Held messages and their release to each recipient. Available on a node as `node.quarantine`.
 

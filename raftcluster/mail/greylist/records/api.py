@@ -17,6 +17,7 @@ from raftcluster.errors import InProgress, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.request_ids import draws_one_id, outside_once
 from raftcluster.internal.throttling.duty_cycle import rest_after
@@ -54,6 +55,7 @@ SWEEP_SHARE: Final = 1 / 3
 """Fraction of the time spent on sweeping while mail is arriving."""
 
 
+@plain_arguments()
 class Records:
     """The greylist's records, which can be listed, forgotten, exported and imported.
 

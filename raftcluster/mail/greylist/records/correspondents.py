@@ -13,6 +13,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
+from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
@@ -44,6 +45,7 @@ _LATEST: Final = 2**62
 """Placeholder timestamp for new records, far in the future. The merge replaces it with times based on cluster time."""
 
 
+@plain_arguments("submit")
 class Correspondents:
     """The addresses that local users write to, learned from outgoing mail. Their replies pass without a wait.
 
