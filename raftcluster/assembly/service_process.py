@@ -102,7 +102,7 @@ class ServiceProcess(Stoppable):
             is_code = name in ("machines", "extensions")
             remedy = 'list them in a module, and name that list: app="MODULE:NAME"' if is_code else "leave it out"
             raise Rejected(f"ServiceProcess has no argument {name}", subject=name, remedy=remedy)
-        if not isinstance(app, str | None) or (app and app.startswith("__main__:")):
+        if app is not None and not _is_importable(app):
             remedy = 'write "MODULE:NAME", with the name under which another process can import the module'
             raise Rejected(f"the node's process cannot load app={app!r:.80}", subject="app", remedy=remedy)
         self._path = os.fspath(path)
@@ -172,3 +172,8 @@ class ServiceProcess(Stoppable):
         if self._child.has_ended and self._child.failure is not None:
             raise self._child.failure
         return self._child.has_ended
+
+
+def _is_importable(app: object) -> bool:
+    """Return False for the classes themselves, and for the main module, which is another one in the child."""
+    return isinstance(app, str) and not app.startswith("__main__:")

@@ -45,7 +45,7 @@ def test_package_help_lists_every_public_name_once():
     everyday, _, groups = lists.partition("The other names")
     first = re.findall(r"^    (\S+)", everyday, re.MULTILINE)
     others = [name for line in re.findall(r"^    (.*)", groups, re.MULTILINE) for name in line.split()]
-    assert len(first) == 12
+    assert len(first) == 13
     assert sorted(name for name in first + others if "." not in name) == sorted(raftcluster.__all__)
     assert all(pydoc.locate(f"raftcluster.{name}") for name in first)
 
@@ -59,7 +59,7 @@ sys.modules.update(dict.fromkeys(["click", "tornado", "msgspec", "pydantic", "ai
 import raftcluster
 assert set(raftcluster.__all__) <= set(dir(raftcluster))
 assert "lmdb" not in sys.modules
-assert rlcompleter.Completer(globals()).attr_matches("raftcluster.Servi") == ["raftcluster.Service("]
+assert rlcompleter.Completer(globals()).attr_matches("raftcluster.Rost") == ["raftcluster.Roster("]
 inspect.getmembers(raftcluster)
 """
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -38,7 +38,11 @@ def test_node_settings_and_node_constructor_have_the_same_type_hints() -> None:
 
 def test_no_public_function_takes_untyped_kwargs() -> None:
     found = {name: each.annotation for name, each in public_parameters() if each.kind is each.VAR_KEYWORD}
-    assert found == {"Node.open": "Unpack[NodeSettings]", "Service.__init__": "Unpack[NodeSettings]"}
+    assert found == {
+        "Node.open": "Unpack[NodeSettings]",
+        "Service.__init__": "Unpack[NodeSettings]",
+        "ServiceProcess.__init__": "Unpack[ProcessSettings]",
+    }
 
 
 RELEASED_DURATIONS = {
