@@ -77,6 +77,7 @@ def in_the_first_block(page: str) -> str:
 
 def test_embedding_example_creates_and_opens_a_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     source = "".join(each for each in programs("embed") if JOIN not in each and STARTS not in each)
+    source += "".join(programs("child-process"))
     (port,) = free_ports(1)
     run(source, {}, **{"/var/lib": str(tmp_path), "9777": str(port)})
     assert capsys.readouterr().out.splitlines() == printed_in_comments(source)

@@ -16,6 +16,9 @@ _PARTS = {
     "ready-made": ("python/ready-made", "", "## Watching a table"),
     "watching": ("python/ready-made", "## Watching a table", None),
     "embed": ("python/embed", "", "## Worker processes"),
+    "child-process": ("python/embed", "### A node in a child process", "### A node as a service of its own"),
+    "own-service": ("python/embed", "### A node as a service of its own", "### The sockets of a service"),
+    "gunicorn": ("reference/processes", "## The child of a ServiceProcess", "## Logging"),
     "asyncio": ("python/embed", "## asyncio", None),
     "extensions": ("python/extensions", "", "## The status page"),
     "status-page": ("python/extensions", "## The status page", None),
@@ -50,6 +53,11 @@ ON_HOSTS = [_ON_A_HOST.replace("NAME", name) for name in ("mx1", "mx2", "mx3")]
 
 INSTALL = blocks("mail-product", "sh")[0]
 """The installation, to which the tutorial refers, too."""
+
+PRODUCT_FILES = dict(
+    zip(re.findall(r"Save this as `(.*?)`", text("mail-product")), blocks("mail-product"), strict=True)
+)
+"""The files of the guide for a mail product, by name."""
 
 DIALOGUE = re.findall(r"^\| \d \| `(.*?)` \| `(.*?)` \|$", text("tutorial"), re.MULTILINE)
 """What the reader of the tutorial types into each of the three processes, and what that process prints."""
