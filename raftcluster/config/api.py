@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import Any, cast, overload
 
 from raftcluster import codec
 from raftcluster.codec import Value
@@ -344,14 +344,17 @@ class Config:
 
     aunregister = twin(unregister)
 
+    @overload
     def load(
-        self,
-        prefix: str,
-        model: type[Model] | None = None,
-        *,
-        node: str | None = None,
-        consistency: Consistency = "local",
-    ) -> Model:
+        self, prefix: str, model: type[Model], *, node: str | None = None, consistency: Consistency = "local"
+    ) -> Model: ...
+    @overload
+    def load(
+        self, prefix: str, model: None = None, *, node: str | None = None, consistency: Consistency = "local"
+    ) -> Any: ...
+    def load(
+        self, prefix: str, model: type | None = None, *, node: str | None = None, consistency: Consistency = "local"
+    ) -> Any:
         """Return the values below `prefix` as an instance of their type. A field whose key is not set has its default.
 
         Args:
@@ -367,7 +370,7 @@ class Config:
             InvalidValue: The type does not accept the values, or the cluster has another type as version 1.
             Unavailable: The type is new to the cluster, and there is no quorum to register it.
         """
-        return cast(Model, self._typed.load(prefix, model, node, consistency, core_limits.CALL_SECONDS))
+        return self._typed.load(prefix, model, node, consistency, core_limits.CALL_SECONDS)
 
     aload = cast(AsyncLoad, twin(load))
 

@@ -14,7 +14,7 @@ import types
 import typing
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 
 from raftcluster.codec import Value
 from raftcluster.config.machine import NAME, SCHEMAS, VALUES, Schema, read_schema
@@ -30,12 +30,7 @@ from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    Model = TypeVar("Model", default=Any)  # Without a model, `load` returns `Any`.
-else:
-    Model = typing.TypeVar("Model")
+Model = TypeVar("Model")
 
 _REFERENCE: Final = "#/$defs/"
 _DESCRIBED: Final = (
@@ -71,11 +66,16 @@ log = get_logger("raftcluster.config")
 
 
 class AsyncLoad(Protocol):
-    """The signature of `aload`. In the one that `twin` derives, mypy loses the default of `Model`."""
+    """The overloads of `aload`, which `twin` cannot pass on to type checkers."""
 
+    @overload
     async def __call__(
-        self, prefix: str, model: type[Model] | None = None, *, node: str | None = None, consistency: Consistency = ...
+        self, prefix: str, model: type[Model], *, node: str | None = None, consistency: Consistency = "local"
     ) -> Model: ...
+    @overload
+    async def __call__(
+        self, prefix: str, model: None = None, *, node: str | None = None, consistency: Consistency = "local"
+    ) -> Any: ...
 
 
 class TypedSettings:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final, cast, overload
 
 from raftcluster.calls.preparation import Preparation
 from raftcluster.calls.releases import NodeTooOld
@@ -45,18 +45,21 @@ class WorkerConfig(RemoteConfig):
         """Register a type whose fields are the keys below a prefix. See `Config.register`."""
         return self._typed.register(prefix, model, version, deadline)
 
+    @overload
     def load(
-        self,
-        prefix: str,
-        model: type[Model] | None = None,
-        *,
-        node: str | None = None,
-        consistency: Consistency = "local",
-    ) -> Model:
+        self, prefix: str, model: type[Model], *, node: str | None = None, consistency: Consistency = "local"
+    ) -> Model: ...
+    @overload
+    def load(
+        self, prefix: str, model: None = None, *, node: str | None = None, consistency: Consistency = "local"
+    ) -> Any: ...
+    def load(
+        self, prefix: str, model: type | None = None, *, node: str | None = None, consistency: Consistency = "local"
+    ) -> Any:
         """Return the values below `prefix` as an instance of `model`, registering it if need be. See `Config.load`."""
         timeout = self._client.timeout
         deadline = CALL_SECONDS if timeout is None else timeout
-        return cast(Model, self._typed.load(prefix, model, node, consistency, deadline))
+        return self._typed.load(prefix, model, node, consistency, deadline)
 
     aregister = twin(register)
     aload = cast(AsyncLoad, twin(load))
