@@ -72,6 +72,8 @@ def plain_arguments(*exempt: str) -> Callable[[C], C]:
 
 def _with_plain_arguments(method: Callable[..., Any]) -> Callable[..., Any]:
     code = inspect.unwrap(method).__code__
+    if code.co_argcount == 1 and not code.co_kwonlyargcount and not code.co_flags & inspect.CO_VARKEYWORDS:
+        return method  # It takes only `self`.
     positional = code.co_varnames[1 : code.co_argcount]
 
     @wraps(method)

@@ -64,7 +64,7 @@ def boot_seconds() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-@plain_arguments("check")
+@plain_arguments()
 class Lease:
     """One holder's claim to a lease, as returned by `node.lease(...)`.
 

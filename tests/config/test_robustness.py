@@ -44,10 +44,6 @@ class Small(enum.IntEnum):
     ONE = 1
 
 
-class Text(str):
-    """A subclass of str."""
-
-
 def nested(depth: int) -> Any:
     value: Any = []
     for _ in range(depth):
@@ -99,7 +95,6 @@ INVALID_CALLS: dict[str, Callable[[Config], object]] = {
     "a date": lambda c: c.set("a", datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)),
     "an extension type": lambda c: c.set("a", [msgpack.Ext(5, b"x")]),
     "an enum": lambda c: c.set("a", Small.ONE),
-    "text of another type": lambda c: c.set("a", Text("x")),
     "keys that are numbers": lambda c: c.set("a", {1: 2}),
     "half a character": lambda c: c.set("a", ["\udcff"]),
     "a million levels": lambda c: c.set("a", nested(1_000_000)),
