@@ -56,6 +56,12 @@ class Shortcut(NamedTuple):
     """The key in the socket's statistics under which these calls are counted."""
     probe: Callable[[Any], None]
     """Tests the call on its owner, without a client or any lasting effect. Raises an exception on failure."""
+    list_of: Call | None = None
+    """For a list call, the call that it makes many times over; see `protocol`.
+
+    `submit` then calls its callback until each item has had one answer. The result is a pair: the places of some items
+    in ascending order, and a result or an error for each.
+    """
 
 
 @dataclass(frozen=True, slots=True)

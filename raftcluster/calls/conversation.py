@@ -9,17 +9,20 @@
    however late the retry arrives. A new call that reuses the request id of a call with an unknown outcome also counts
    as a retry.
 5. A call that gets no answer fails with an error that indicates whether the node may have executed any of its attempts.
+6. A list call is sent as a list at most once, and only if it fits into a frame and the node's release has it.
+   Otherwise, its unanswered items continue as single calls.
 """
 
 from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import dropwhile
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
-from raftcluster.calls.call import Call
+from raftcluster.calls.call import Call, Shortcut
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
 from raftcluster.calls.protocol import (
     BEGUN,
@@ -30,10 +33,12 @@ from raftcluster.calls.protocol import (
     MINOR_0_6,
     MORE,
     VALUE,
+    ListAnswer,
+    list_answers,
     packed_request,
     repeated_id,
 )
-from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
+from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node, lacks_call
 from raftcluster.codec import Value, unpack
 from raftcluster.errors import FrameError, InProgress, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal import limits
@@ -118,6 +123,11 @@ class PendingCall:
         "unanswered",
     )
 
+    @property
+    def size(self) -> int:
+        """The number of calls that this one counts as, toward the limits on pending calls."""
+        return 1
+
     def __init__(
         self,
         number: int,
@@ -130,11 +140,9 @@ class PendingCall:
 
         `attempts` is the worker's `FirstAttempts`, or None for a client of the control socket.
         """
-        call, arguments, ident, seconds, _, _, _ = outgoing
-        is_plain = call.shortcut is not None and type(arguments) is list  # Its client method has already checked them.
-        self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
+        _, arguments, ident, seconds, _, _, _ = self.outgoing = outgoing
         self.number = number
-        self.outgoing = outgoing
+        self._pack(arguments)
         self.on_answer = on_answer
         self.keeps_answer = on_answer is None
         """False for a non-blocking call. A stream would otherwise keep its first item for as long as it is open."""
@@ -158,12 +166,16 @@ class PendingCall:
         self.parts: bytearray | None = None
         """What has arrived of a message that the node sends in parts."""
 
+    def _pack(self, arguments: Value) -> None:
+        call, _, ident, _, _, _, _ = self.outgoing
+        is_plain = call.shortcut is not None and type(arguments) is list  # Its client method has already checked them.
+        self.packed = packed_request(self.number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
+
     def deduct_wait(self, now: float) -> None:
         """Repack an unsent call with the time that it has left, so that the node gives up before the caller does."""
-        call, arguments, ident, seconds, _, _, with_timeout = self.outgoing
+        _, arguments, _, seconds, _, _, with_timeout = self.outgoing
         if with_timeout is not None and now - self.since > LATE_ANSWER_SECONDS:
-            arguments = with_timeout(arguments, self.since + seconds - now)
-            self.packed = packed_request(self.number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, True)
+            self._pack(with_timeout(arguments, self.since + seconds - now))
 
     def deliver(self, kind: int, value: Value) -> None:
         """Deliver an answer to the caller."""
@@ -171,13 +183,16 @@ class PendingCall:
             value = self.for_all_attempts(value)
         if self.answer is None and self.keeps_answer:
             self.answer = (kind, value)
+        self._call_back(kind, value)
+        if self.unanswered is not None:
+            self.unanswered.discard(self.number)
+
+    def _call_back(self, kind: int, value: Value) -> None:
         if self.on_answer is not None:
             try:
                 self.on_answer(kind, value)
             except BaseException:  # It may even raise `CancelledError`, and other callers still need this thread.
                 log.exception("a caller's callback failed")
-        if self.unanswered is not None:
-            self.unanswered.discard(self.number)
 
     def for_all_attempts(self, error: RaftclusterError) -> RaftclusterError:
         """Return the error to report for the call as a whole, given the error of its last attempt.
@@ -194,10 +209,91 @@ class PendingCall:
         return error
 
 
+class PendingList(PendingCall):
+    """A list call in progress. `on_answer` receives an ITEM for each `ListAnswer`, and nothing else."""
+
+    __slots__ = ("_arguments", "_missing", "_numbers", "answers")
+
+    def __init__(
+        self, numbers: Iterator[int], outgoing: OutgoingCall, now: float, on_answer: OnAnswer | None = None
+    ) -> None:
+        """Pack the request. `numbers` yields the connection's unused call numbers."""
+        super().__init__(next(numbers), outgoing, now, None, on_answer)
+        self._numbers = numbers
+        self._missing = set(range(len(outgoing.arguments[0])))
+        self.answers: list[ListAnswer] = []
+        """The answers so far, for a blocking caller."""
+
+    @property
+    def size(self) -> int:
+        """The number of items that have no answer yet."""
+        return len(self._missing)
+
+    def _pack(self, arguments: Value) -> None:
+        self._arguments = arguments
+        self.packed = b""  # It stays empty if the list exceeds a frame.
+        with suppress(FrameError):
+            super()._pack(arguments)
+
+    def deliver(self, kind: int, value: Value) -> None:
+        """Deliver an error for all items that have no answer yet."""
+        self.put(ListAnswer(sorted(self._missing), kind, self.for_all_attempts(value)))
+
+    def put(self, answer: ListAnswer) -> None:
+        """Deliver the answer of some items."""
+        self._missing.difference_update(answer.places)
+        if self.keeps_answer:
+            self.answers.append(answer)
+        if not self._missing:
+            self.answer = (END, None)
+        self._call_back(ITEM, answer)
+
+    def split(self) -> list[PendingCall]:
+        """Return a single call for each unanswered item. An item that exceeds a frame fails now."""
+        call = cast(Call, cast(Shortcut, self.outgoing.call.shortcut).list_of)
+        *columns, seconds = self._arguments
+        rows = list(zip(*columns, strict=True))
+        singles: list[PendingCall] = []
+        for place in sorted(self._missing):
+            outgoing = OutgoingCall(call, [*rows[place], seconds], *self.outgoing[2:])
+            try:
+                singles.append(_PendingItem(next(self._numbers), outgoing, self, place))
+            except FrameError as error:
+                self.put(ListAnswer((place,), ERROR, error))
+        return singles
+
+
+class _PendingItem(PendingCall):
+    """An item of a list that continues as a single call, with the list's times and attempts."""
+
+    __slots__ = ("_list", "_place")
+
+    def __init__(self, number: int, outgoing: OutgoingCall, whole: PendingList, place: int) -> None:
+        super().__init__(number, outgoing, whole.since, None)
+        self.is_sent = whole.is_sent
+        self.is_repeated = whole.is_repeated
+        self._list = whole
+        self._place = place
+
+    def deliver(self, kind: int, value: Value) -> None:
+        self._list.put(ListAnswer((self._place,), kind, self.for_all_attempts(value) if kind == ERROR else value))
+        super().deliver(kind, value)
+
+
 class Conversation:
     """The state of one thread's pending calls, which are sent on one socket at a time. Only that thread may use it."""
 
-    __slots__ = ("_down_since", "_min_down_timeout", "_minor", "_node", "_unsent", "is_clean", "out", "pending")
+    __slots__ = (
+        "_down_since",
+        "_min_down_timeout",
+        "_minor",
+        "_node",
+        "_surplus",
+        "_unsent",
+        "is_clean",
+        "out",
+        "pending",
+    )
 
     def __init__(self, node: KnownNode) -> None:
         self.pending: dict[int, PendingCall] = {}
@@ -213,13 +309,23 @@ class Conversation:
         # Lower bound on every call's `patience`. Infinite while there is a socket to a node that has answered.
         self._min_down_timeout = 0.0
         self._down_since = -math.inf
+        # The sum of `size - 1` over the pending calls.
+        self._surplus = 0
+
+    @property
+    def size(self) -> int:
+        """The number of pending calls, with each unanswered item of a list counted as one. Any thread may read it."""
+        return len(self.pending) + self._surplus
 
     # ---- Requests from callers
 
     def add(self, pending: PendingCall) -> None:
         """Start a call."""
         self.pending[pending.number] = pending
-        if self._minor is not None:
+        self._surplus += pending.size - 1
+        if isinstance(pending, PendingList) and not pending.packed:
+            self._split(pending)
+        elif self._minor is not None:
             self._queue(pending, self._minor)
 
     def notify(self, number: int, method: str, arguments: Value) -> None:
@@ -272,6 +378,9 @@ class Conversation:
             return
         if kind == BEGUN:
             self._on_begun(pending, value)
+            return
+        if isinstance(pending, PendingList):
+            self._on_list_answer(pending, kind, value)
             return
         if kind != ITEM:
             del self.pending[number]
@@ -352,7 +461,30 @@ class Conversation:
             if not pending.is_repeated:
                 pending.first_index = index
 
+    def _on_list_answer(self, pending: PendingList, kind: int, value: Value) -> None:
+        if kind == ERROR:
+            self._give_up(pending, value)
+            return
+        for answer in list_answers(value):
+            if len(answer.places) < pending.size:
+                self._surplus -= len(answer.places)
+            else:
+                self._remove(pending)
+            pending.put(answer)
+
+    def _split(self, pending: PendingList) -> None:
+        self._remove(pending)
+        for single in pending.split():
+            self.add(single)
+
+    def _remove(self, pending: PendingCall) -> None:
+        self._surplus -= pending.size - 1
+        del self.pending[pending.number]
+
     def _queue(self, pending: PendingCall, minor: int) -> None:
+        if isinstance(pending, PendingList) and (pending.is_repeated or lacks_call(minor, pending.outgoing.call.name)):
+            self._split(pending)
+            return
         if pending.attempts is not None and not pending.is_repeated:
             pending.first_index = pending.attempts.index
         try:
@@ -371,14 +503,14 @@ class Conversation:
         else:
             frame_bytes = limits.WORKER_FRAME_BYTES if self._node.is_worker else limits.FRAME_BYTES
         if pending.outgoing.call.shortcut is not None and len(pending.packed) < frame_bytes // 2:
-            return pending.packed  # These frequent calls are the same in all releases.
+            return pending.packed  # These frequent calls are the same in all releases that have them.
         number, name, arguments, ident = unpack(pending.packed, limit_bytes=len(pending.packed))
         if pending.is_repeated and ident is not None and minor >= MINOR_0_6:
             ident = repeated_id(ident, pending.first_index)
         return packed_request(number, name, for_older_node(minor, name, arguments), ident, frame_bytes, is_plain=True)
 
     def _give_up(self, pending: PendingCall, error: RaftclusterError) -> None:
-        del self.pending[pending.number]
+        self._remove(pending)
         if pending.is_sent and (pending.outgoing.call.is_stream or pending.parts is not None):
             self.is_clean = False
         pending.deliver(ERROR, error)

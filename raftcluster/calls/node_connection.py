@@ -15,19 +15,27 @@ import os
 import sys
 import time
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import Final
 
-from raftcluster.calls.conversation import GREETING_SECONDS, Answer, FirstAttempts, OnAnswer, OutgoingCall, PendingCall
+from raftcluster.calls.conversation import (
+    GREETING_SECONDS,
+    Answer,
+    FirstAttempts,
+    OnAnswer,
+    OutgoingCall,
+    PendingCall,
+    PendingList,
+)
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
-from raftcluster.calls.protocol import ERROR
+from raftcluster.calls.protocol import ERROR, ListAnswer
 from raftcluster.calls.releases import MINOR
-from raftcluster.calls.shared_socket import CallGroup, SharedSocket
+from raftcluster.calls.shared_socket import SharedSocket
 from raftcluster.calls.socket_pool import FIRST_RETRY_SECONDS, SocketPool, retry_pauses
 from raftcluster.codec import Value
-from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
@@ -97,22 +105,14 @@ class NodeConnection:
             self._run_shared((pending,))
         return pending.answer or self._overdue(pending)
 
-    def wait_all(self, outgoing: Sequence[OutgoingCall]) -> list[Answer]:
-        """Make several calls concurrently, and return their answers in the same order."""
+    def wait_lists(self, outgoing: Sequence[OutgoingCall]) -> list[list[ListAnswer]]:
+        """Make several list calls concurrently. For each of them, return answers that cover every item once."""
         self.check_may_wait()
         now = time.monotonic()
-        answers: dict[int, Answer] = {}
-        calls: dict[int, PendingCall] = {}
-        for place, call in enumerate(outgoing):
-            try:
-                calls[place] = PendingCall(next(self._numbers), call, now, self._attempts)
-            except FrameError as error:
-                answers[place] = (ERROR, error)
+        calls = [PendingList(self._numbers, call, now) for call in outgoing]
         if calls:
-            self._run(list(calls.values()))
-        for place, pending in calls.items():
-            answers[place] = pending.answer or self._overdue(pending)
-        return [answers[place] for place in range(len(outgoing))]
+            self._run(calls)
+        return [pending.answers if pending.answer else self._overdue_list(pending) for pending in calls]
 
     def check_may_wait(self) -> None:
         """Raise `Rejected` where blocking would hold up all other calls.
@@ -165,6 +165,11 @@ class NodeConnection:
         error = kind(f"{call.name}: timed out waiting for an answer", subject=self.path, remedy=remedy)
         return ERROR, pending.for_all_attempts(error)
 
+    def _overdue_list(self, pending: PendingList) -> list[ListAnswer]:
+        answers = pending.answers.copy()  # The socket's thread may still add to them.
+        missing = set(range(len(pending.outgoing.arguments[0]))).difference(*(each.places for each in answers))
+        return [*answers, ListAnswer(sorted(missing), *self._overdue(pending))]
+
     # ---- Non-blocking calls
 
     def send(self, outgoing: OutgoingCall, on_answer: OnAnswer) -> int:
@@ -188,13 +193,13 @@ class NodeConnection:
             raise
         return number
 
-    def send_group(self, group: CallGroup) -> None:
-        """Start the calls of a group once there is room. Raises `Unavailable`."""
-        self._shared.put(group)
-
-    def call_of_group(self, outgoing: OutgoingCall, on_answer: OnAnswer) -> PendingCall:
-        """Return a call for `CallGroup.make`. Raises `FrameError`."""
-        return PendingCall(next(self._numbers), outgoing, time.monotonic(), self._attempts, on_answer)
+    def send_list(self, outgoing: OutgoingCall, on_answer: Callable[[ListAnswer], None]) -> None:
+        """Start a list call once there is room for it. `on_answer` is called until each item has had one answer."""
+        pending = PendingList(self._numbers, outgoing, time.monotonic(), lambda _, answer: on_answer(answer))
+        try:
+            self._shared.put(pending)
+        except Unavailable as error:
+            pending.deliver(ERROR, error)
 
     async def await_(self, outgoing: OutgoingCall) -> Answer:
         """The asyncio version of `wait`."""
@@ -205,12 +210,12 @@ class NodeConnection:
 
     def check_room(self, calls: int) -> None:
         """Raise `Unavailable` if `calls` more calls would exceed the limit, counting those that wait for room."""
-        self._check_pending(len(self._shared.pending) + self._shared.room.waiting, calls)
+        self._check_pending(self._shared.pending + self._shared.room.waiting, calls)
 
     def _check_limit(self, outgoing: OutgoingCall) -> None:
         """Apply the limit on pending calls. Calls that wait for room are neither refused, nor crowd out the others."""
         if outgoing.with_timeout is None:
-            self._check_pending(len(self._shared.pending) - self._shared.room.in_flight, 1)
+            self._check_pending(self._shared.pending - self._shared.room.in_flight, 1)
 
     def _check_pending(self, pending: int, calls: int) -> None:
         if pending + calls > limits.WORKER_PENDING:

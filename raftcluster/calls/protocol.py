@@ -7,6 +7,7 @@ time share a frame.
 
     client   [number, call, arguments, request id]      a call or a stream
              [number, call, [arguments], None]          a call that has a `Shortcut`
+             [number, call, [*columns, seconds], None]  a list call
              [number, "more", count, None]              the number of items read from a stream since the last "more"
              [number, "cancel", None, None]             end a stream
              [1, "hello", minor, None]                  the client's release, for nodes since 0.5; it has no answer
@@ -29,6 +30,11 @@ of any size, in parts, between which other calls may be answered. An empty PART 
 long listing. Such a client also sends "more" whenever it has read all items that have arrived, which lets the node
 limit a stream's unread bytes. Watches and older clients send it only after 32 items.
 
+Since 1.0, a list call stands for up to `LIST_ITEMS` calls that have a `Shortcut` and the same timeout, which is their
+last argument. Each of their other arguments is sent as a column. The node answers the items as they finish, with ITEM
+messages and a final VALUE. Each holds rows of `[places, kind, value]`: the indexes of the items that have the same
+answer, and that answer. An ERROR applies to all items that have no answer yet.
+
 A string with surrogates, such as an 8-bit address, is not valid msgpack. Arguments that contain one are sent as the
 bytes of `codec.pack_with_surrogates`. A client that has done so may also receive values in that format, with WRAPPED
 added to their kind.
@@ -41,7 +47,7 @@ worker socket sends them unprompted.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import NoneType
 from typing import Any, Final, NamedTuple
 
@@ -53,7 +59,8 @@ from raftcluster.internal.retries.request_ids import ID_BYTES
 
 WORKER_MESSAGES: Final = 1_024
 """Maximum number of messages in a frame, in either direction and on any of the node's sockets."""
-
+LIST_ITEMS: Final = 1_024
+"""Maximum number of items in a list call. The node starts them in one go, while its other clients wait."""
 
 VERSION: Final = 2
 LENGTH_BYTES: Final = 4
@@ -88,6 +95,14 @@ class CallRequest(NamedTuple):
     method: str
     arguments: Any
     id: bytes | None
+
+
+class ListAnswer(NamedTuple):
+    """The answer that some items of a list call share. The value of an ERROR is the exception."""
+
+    places: Sequence[int]
+    kind: int
+    value: Value
 
 
 class FrameReader:
@@ -260,6 +275,14 @@ def answer(message: Value) -> tuple[int, int, Value]:
         if type(number) is int and number > 0 and kind in (PART, LAST_PART) and type(value) is bytes:
             return number, kind, value
     raise FrameError("a malformed message", subject="frame")
+
+
+def list_answers(rows: Value) -> list[ListAnswer]:
+    """Parse the value of a node's answer to a list call. Raises `FrameError`."""
+    try:
+        return [ListAnswer(places, kind, revive(value) if kind == ERROR else value) for places, kind, value in rows]
+    except (TypeError, ValueError) as error:
+        raise FrameError("a malformed answer to a list", subject="frame") from error
 
 
 def lone_value(data: bytes, number: int) -> tuple[int, Value] | None:

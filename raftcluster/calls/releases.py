@@ -73,6 +73,7 @@ RELEASES: Final = (
     ),
     Additions("0.7", minor=6, calls=["teardown.destroy_this_host"], arguments={"logs.lines": ["own_only"]}),
     Additions("0.8", minor=7, calls=["config.updates", "status.metrics"], arguments={}),
+    Additions("1.0", minor=8, calls=["greylist.check_many"], arguments={}),
 )
 MINOR: Final = RELEASES[-1].minor
 
@@ -83,6 +84,11 @@ _OMITTABLE: Final = ("applied", "author", "caller", "force", "look_at")
 
 class NodeTooOld(Rejected):
     """The node's release lacks this call, or one of its arguments."""
+
+
+def lacks_call(minor: int, call: str) -> bool:
+    """Return True if the call was added after release `minor`."""
+    return any(minor < added.minor and call in added.calls for added in RELEASES)
 
 
 def for_older_node(minor: int, call: str, arguments: Value) -> Value:

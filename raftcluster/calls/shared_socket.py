@@ -18,16 +18,16 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from types import BuiltinFunctionType
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.conversation import Answer, Conversation, OnAnswer, PendingCall
 from raftcluster.calls.guarded_socket import GuardedSocket, wait_for_sockets
 from raftcluster.calls.known_node import KnownNode
 from raftcluster.calls.node_socket import NodeSocket
-from raftcluster.calls.protocol import ERROR
+from raftcluster.calls.protocol import ERROR, ITEM
 from raftcluster.calls.socket_pool import SocketPool, retry_pauses
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import Unavailable
 from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
 from raftcluster.internal.throttling.deadline_queue import DeadlineQueue, Ticket
 from raftcluster.internal.waiting.flags import Doorbell
@@ -46,23 +46,6 @@ If the application closes all descriptors, only this timeout can wake the thread
 _Result = tuple["asyncio.Future[Answer]", Answer]
 
 
-class CallGroup(NamedTuple):
-    """Calls that wait for room together. They are packed only when they start, so they cost nothing if they expire.
-
-    The socket's thread calls either `make` or `fail`, once.
-    """
-
-    size: int
-    since: float
-    seconds: float
-    make: Callable[[float], list[PendingCall]]
-    """Returns at most `size` calls, given the seconds that are left."""
-    fail: Callable[[RaftclusterError], None]
-
-
-_Work = PendingCall | CallGroup
-
-
 class SharedSocket:
     """A socket and the thread that serves it. The public methods are thread-safe unless noted otherwise."""
 
@@ -71,17 +54,15 @@ class SharedSocket:
         self._node = node
         self._pool = pool
         self._process = os.getpid()
-        self._queue: deque[_Work | Callable[[], None]] = deque()
+        self._queue: deque[PendingCall | Callable[[], None]] = deque()
         self._supervised = SupervisedPart("raftcluster-worker")
         self._bell = Doorbell(self._wake)
         # Several callers may race to start a thread. All threads but the first in this list exit immediately.
         self._threads: list[threading.Thread] = []
         # Only the socket's thread modifies the following attributes.
         self._conversation = Conversation(node)
-        self.pending = self._conversation.pending
-        """The unfinished calls and streams that the thread has taken from the queue."""
-        self.room: DeadlineQueue[_Work] = DeadlineQueue()
-        """The calls that wait for room. Those that it counts as in flight are in `pending`."""
+        self.room: DeadlineQueue[PendingCall] = DeadlineQueue()
+        """The calls that wait for room. Those that it counts as in flight are part of `pending`."""
         self._shed_at = 0.0
         self._socket: NodeSocket | None = None
         # A socket pair for wakeups. The thread waits on the first socket, and a byte sent on the second wakes it.
@@ -91,6 +72,11 @@ class SharedSocket:
         self._expire_at = 0.0
         # Results for the callers' event loops, batched so that each loop is woken only once.
         self._results: dict[asyncio.AbstractEventLoop, list[_Result]] = {}
+
+    @property
+    def pending(self) -> int:
+        """The number of unfinished calls and streams that the thread has started. Each item of a list counts."""
+        return self._conversation.size
 
     def is_connected(self) -> bool:
         """Return True if the thread is running and has a socket that the node has greeted."""
@@ -123,7 +109,7 @@ class SharedSocket:
             with suppress(Unavailable):
                 self.start()
 
-    def put(self, pending: _Work) -> None:
+    def put(self, pending: PendingCall) -> None:
         """Start a call, or raise `Unavailable`. The call's `on_answer` will run on the socket's thread."""
         if not self.has_started or sys.is_finalizing():
             self.start()
@@ -217,21 +203,19 @@ class SharedSocket:
                 item = self._queue.popleft()
             except IndexError:  # The client is closed, and a caller has withdrawn its call.
                 return
-            if isinstance(item, CallGroup):
-                self._start_or_enqueue(Ticket(item, item.size, item.since + item.seconds))
-            elif not isinstance(item, PendingCall):
+            if not isinstance(item, PendingCall):
                 item()
             elif item.outgoing.with_timeout is None:
                 self._add(item)
             else:
-                self._start_or_enqueue(Ticket(item, 1, item.since + item.outgoing.seconds))
+                self._start_or_enqueue(Ticket(item, item.size, item.since + item.outgoing.seconds))
 
     def _add(self, pending: PendingCall) -> None:
         self._conversation.add(pending)
         if pending.deadline < self._expire_at:
             self._expire_at = pending.deadline
 
-    def _start_or_enqueue(self, ticket: Ticket[_Work]) -> None:
+    def _start_or_enqueue(self, ticket: Ticket[PendingCall]) -> None:
         now = time.monotonic()
         if self.room.try_start(ticket, now):
             self._start(ticket, now)
@@ -250,30 +234,18 @@ class SharedSocket:
         for ticket in self.room.expire(now):
             self._fail(ticket.work, text)
 
-    def _fail(self, work: _Work, text: str) -> None:
-        error = self._conversation.unsent_error(text)
-        if isinstance(work, CallGroup):
-            work.fail(error)
-        else:
-            work.deliver(ERROR, error)
+    def _fail(self, pending: PendingCall, text: str) -> None:
+        pending.deliver(ERROR, self._conversation.unsent_error(text))
 
-    def _start(self, ticket: Ticket[_Work], now: float) -> None:
-        work = ticket.work
-        del ticket.work  # The calls are about to refer to the ticket, and must not form a cycle with it.
-        if isinstance(work, CallGroup):
-            calls = work.make(ticket.end - time.monotonic())
-            if len(calls) < work.size:
-                self.room.release(ticket, work.size - len(calls), now)
-        else:
-            work.deduct_wait(now)
-            calls = [work]
-        for pending in calls:
-            pending.since = work.since  # The wait for room counts against the `patience`.
-            pending.on_answer = partial(self._release, ticket, pending.on_answer)
-            self._add(pending)
+    def _start(self, ticket: Ticket[PendingCall], now: float) -> None:
+        pending = ticket.work
+        del ticket.work  # The call is about to refer to the ticket, and must not form a cycle with it.
+        pending.deduct_wait(now)
+        pending.on_answer = partial(self._release, ticket, pending.on_answer)
+        self._add(pending)
 
-    def _release(self, ticket: Ticket[_Work], on_answer: OnAnswer | None, kind: int, value: Value) -> None:
-        self.room.release(ticket, 1, time.monotonic())
+    def _release(self, ticket: Ticket[PendingCall], on_answer: OnAnswer | None, kind: int, value: Value) -> None:
+        self.room.release(ticket, len(value.places) if kind == ITEM else 1, time.monotonic())  # Only lists have items.
         if on_answer is not None:
             on_answer(kind, value)
 

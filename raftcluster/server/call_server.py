@@ -27,8 +27,8 @@ import pwd
 import shlex
 import threading
 import time
-from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Mapping
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -301,7 +301,6 @@ class CallServer:
                 message = message._replace(arguments=unpack_with_surrogates(message.arguments))
             offered = self._find(message)
             if (shortcut := offered.call.shortcut) is not None:
-                self._counts[shortcut.counter] += 1
                 self._take_shortcut(connection, message, shortcut, offered.owner)
                 return
             key = self._cache.key(message, is_trusted=self._is_trusted(connection))
@@ -416,6 +415,11 @@ class CallServer:
     ) -> None:
         if not shortcut.is_valid(message.arguments):
             raise FrameError(f"malformed {message.method}", subject=message.method)
+        size = 1
+        if shortcut.list_of is not None:
+            size = len(message.arguments[0])
+            connection.begin_list(message.number, size)
+        self._counts[shortcut.counter] += size
         try:
             shortcut.submit(owner, message.arguments, partial(self._mailbox.put, connection, message.number, shortcut))
         except Exception as error:
@@ -451,6 +455,9 @@ class CallServer:
         elif error is not None:
             self._record_shortcut_failure(error)
             connection.send(number, ERROR, describe(error))
+        elif shortcut.list_of is not None:
+            places, answers = result
+            connection.send_items(number, len(places), self._list_rows(shortcut, places, answers))
         else:
             if result is not self._last_result:
                 try:
@@ -461,6 +468,23 @@ class CallServer:
                 self._last_result = result
                 self._job.note_success()
             connection.send_result(number, self._last_packed)
+
+    def _list_rows(self, shortcut: Shortcut, places: Sequence[int], answers: Sequence[Any]) -> Value:
+        """Return the rows that answer some items of a list call. Items whose answer is the same object share a row."""
+        sharing: defaultdict[int, list[int]] = defaultdict(list)
+        for place, identity in zip(places, map(id, answers), strict=True):
+            sharing[identity].append(place)
+        answer_at = dict(zip(places, answers, strict=True))
+        rows = []
+        for shared in sharing.values():
+            answer = answer_at[shared[0]]
+            if isinstance(answer, RaftclusterError):
+                self._record_shortcut_failure(answer)
+                rows.append([shared, ERROR, describe(answer)])
+            else:
+                rows.append([shared, VALUE, shortcut.to_value(answer)])
+                self._job.note_success()
+        return rows
 
     def _propose(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
         def on_result(value: Value, error: RaftclusterError | None) -> None:

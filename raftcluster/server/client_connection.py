@@ -1,7 +1,8 @@
 """The node's side of a client connection: calls in, answers out, in any order, with backpressure both ways.
 
 1. At `limits.WORKER_PENDING` unanswered calls, reading pauses until half of them are answered, so a flood costs only
-   one socket buffer. Reading also pauses while the client is not reading its answers.
+   one socket buffer. Each item of a list call counts. Reading also pauses while the client is not reading its
+   answers.
 2. Answers that are ready at the same time share a frame and a write.
 3. The connection is closed after a malformed or incomplete frame, or if the client does not read. Its streams are
    canceled, but its calls are still executed.
@@ -44,7 +45,7 @@ from raftcluster.calls.protocol import (
     request,
 )
 from raftcluster.codec import Value, unpack
-from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError
+from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import forks
@@ -66,6 +67,11 @@ ARRIVING_BYTES: Final = 128 * limits.MIB
 """Limit on the total size of the large frames being read.
 
 Once the limit is reached, further large frames wait in their sockets.
+"""
+LISTED_ITEMS: Final = 4 * limits.WORKER_PENDING
+"""Number of a connection's unanswered list items at which further lists are refused.
+
+Reading pauses only between frames, and one frame could hold a million items. A worker never sends this many.
 """
 BEGUN_SECONDS: Final = 1.0
 """Minimum interval between BEGUN messages, which report the node's applied index to a worker that is making changes.
@@ -182,6 +188,9 @@ class ClientConnection:
         # Maximum answer size that the client accepts.
         self._answer_bytes = server.frame_bytes
         self._pending: set[int] = set()
+        # The number of unanswered items of each pending list call, and their sum.
+        self._lists: dict[int, int] = {}
+        self._listed = 0
         self._out: list[bytes] = []
         self._long_answers = LongAnswers()
         self._decoding: asyncio.Future[LargeFrame | RefusedCall] | None = None
@@ -236,6 +245,7 @@ class ClientConnection:
         """Send one message, and return its packed size."""
         if kind in (VALUE, ERROR, END):
             self._pending.discard(number)
+            self._listed -= self._lists.pop(number, 0)
             self.streams.pop(number, None)
         if self._is_0_1:
             return self._send_0_1(number, kind, value)
@@ -256,6 +266,23 @@ class ClientConnection:
             return
         self._pending.discard(number)
         self._send(packed_result(number, packed))
+
+    def begin_list(self, number: int, size: int) -> None:
+        """Count the call as `size` calls until its items are answered. Raises `Unavailable` if there are too many."""
+        if self._listed >= LISTED_ITEMS:
+            raise Unavailable(f"{self._listed} calls are pending", subject="list", remedy="wait for some to finish")
+        self._lists[number] = size
+        self._listed += size
+
+    def send_items(self, number: int, count: int, rows: Value) -> None:
+        """Send the answers for `count` items of a list call, unless it has already failed as a whole."""
+        missing = self._lists.get(number, 0)
+        if missing > count:
+            self._lists[number] -= count
+            self._listed -= count
+            self.send(number, ITEM, rows)
+        elif missing:
+            self.send(number, VALUE, rows)
 
     def close(self) -> None:
         """Disconnect immediately. Idempotent."""
@@ -315,7 +342,7 @@ class ClientConnection:
         try:
             if self._decoding is not None:
                 self._on_decoded(self._decoding)
-            while not self._is_finishing and not self.unsent and len(self._pending) < limits.WORKER_PENDING:
+            while not self._is_finishing and not self.unsent and self._unanswered() < limits.WORKER_PENDING:
                 if reader.size > LARGE_FRAME_BYTES and (body := reader.take_awaited()) is not None:
                     self.request_bytes = len(body)
                     self._decoding = asyncio.wrap_future(self._traffic.decode(body))
@@ -337,6 +364,9 @@ class ClientConnection:
             self.close()  # Otherwise the client would keep waiting for answers to the rest of its frame.
             raise
         self._pause(True)
+
+    def _unanswered(self) -> int:
+        return len(self._pending) - len(self._lists) + self._listed
 
     def _on_decoded(self, decoding: asyncio.Future[LargeFrame | RefusedCall]) -> None:
         self._decoding = None
@@ -449,7 +479,7 @@ class ClientConnection:
         else:
             for frame in frames(out):
                 self._write(frame)
-        if self._is_paused and len(self._pending) <= limits.WORKER_PENDING // 2:
+        if self._is_paused and self._unanswered() <= limits.WORKER_PENDING // 2:
             self._traffic.soon(self.proceed)
 
     def _write(self, data: bytes) -> None:

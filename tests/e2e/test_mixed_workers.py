@@ -41,7 +41,7 @@ def restart(node: Served, code: Path, release: str = "0.4.0") -> None:
     eventually(lambda: node.client.status()["members"][0]["product"] == product, SECONDS, f"the node is {product}")
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.6.0"])
+@pytest.mark.parametrize("release", ["0.4.0", "0.6.0", "0.9.1"])
 def test_workers_survive_a_node_downgrade_and_upgrade(
     node: Served, installed: Callable[[str], Path], release: str, tmp_path: Path
 ) -> None:

@@ -107,6 +107,7 @@ UNDOCUMENTED = """
     node.disk node.keeper node.objects node.config.troubles node.files.start node.files.status
     node.greylist.decided_many node.greylist.preload node.greylist.troubles node.greylist.lists.index
     node.leaders.add node.leaders.close client.outgoing().call.shortcut.probe worker.outgoing().call.shortcut.probe
+    client.outgoing().call.shortcut.list_of worker.outgoing().call.shortcut.list_of
     node.leaders.signal node.maillog.decided_many worker.objects worker.config.on_fork client.objects client.files.clean
     client.files.pack client.files.read raftcluster.objects.AsyncWatch.__init__ raftcluster.objects.BoundMethod.__init__
     raftcluster.objects.BoundTable.__init__ raftcluster.objects.Random.__init__ raftcluster.objects.Watch.__init__

@@ -6,9 +6,10 @@ separate modules, which a worker imports on first use.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from io import BufferedIOBase
-from itertools import product
+from itertools import product, repeat
 from operator import attrgetter
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from raftcluster.calls.call import Call, OnResult, Shortcut
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
 from raftcluster.calls.node_client import NODE_SHARE
+from raftcluster.calls.protocol import LIST_ITEMS
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.retries.request_ids import draws_one_id
@@ -45,13 +47,12 @@ WORKER_CHECK_SECONDS: Final = 60.0
 CALLS: Final = CallTable()
 
 _SOURCE: Final = "worker"
-_TEXT: Final = (str,)
-_ADDRESS: Final = (str, bytes)
-_OPTIONAL_TEXT: Final = (str, NoneType)
-_FLAG: Final = (bool,)
-_CHECK_TYPES: Final = frozenset(
-    product(_TEXT, _ADDRESS, _ADDRESS, _OPTIONAL_TEXT, _OPTIONAL_TEXT, _FLAG, _FLAG, _TEXT, (float,))
-)
+_TEXT: Final = frozenset((str,))
+_ADDRESS: Final = frozenset((str, bytes))
+_OPTIONAL_TEXT: Final = frozenset((str, NoneType))
+_FLAG: Final = frozenset((bool,))
+_FIELD_TYPES: Final = (_TEXT, _ADDRESS, _ADDRESS, _OPTIONAL_TEXT, _OPTIONAL_TEXT, _FLAG, _FLAG, _TEXT)
+_CHECK_TYPES: Final = frozenset(product(*_FIELD_TYPES, (float,)))
 _VERDICT_FIELDS: Final = attrgetter(*Verdict.__slots__)
 
 
@@ -100,14 +101,18 @@ def _answer_early_check(
 ) -> None:
     """Answer a check that arrived before the node knew the settings. If it still does not, the worker decides."""
     if verdict is WITHOUT_SETTINGS:
-        remedy = "wait until it has caught up; see its status"
-        on_verdict(None, Unavailable("the node does not know the settings yet", subject="greylist", remedy=remedy))
+        on_verdict(None, _early_error())
         return
     try:
         if verdict is not None:
             greylist.decided(mail, verdict, _SOURCE)
     finally:
         on_verdict(verdict, error)
+
+
+def _early_error() -> Unavailable:
+    remedy = "wait until it has caught up; see its status"
+    return Unavailable("the node does not know the settings yet", subject="greylist", remedy=remedy)
 
 
 def _verdict_fields(verdict: Verdict) -> Value:
@@ -123,6 +128,48 @@ def _probe_check(extension: _Owner) -> None:
 
 CHECK: Final = CALLS.add(
     Call("check", shortcut=Shortcut(is_check, _submit_check, _verdict_fields, "checks", _probe_check))
+)
+
+
+def has_field_types(columns: Sequence[Sequence[object]]) -> bool:
+    """Return True if each of a check's arguments, except for the deadline, has a column of the right types."""
+    return all(types.issuperset(map(type, column)) for types, column in zip(_FIELD_TYPES, columns, strict=True))
+
+
+def _is_list(arguments: Value) -> bool:
+    if type(arguments) is not list or list(map(type, arguments)) != [list] * len(_FIELD_TYPES) + [float]:
+        return False
+    *columns, deadline = arguments
+    sizes = set(map(len, columns))
+    return len(sizes) == 1 and 0 < sizes.pop() <= LIST_ITEMS and deadline > 0 and has_field_types(columns)
+
+
+def _submit_list(extension: _Owner, arguments: Value, on_result: OnResult) -> None:
+    clients, senders, recipients, client_names, instances, authenticated, spf_pass, helos, deadline = arguments
+    rows = zip(clients, client_names, senders, recipients, instances, authenticated, spf_pass, helos, repeat(""))
+    mails: list[Mail] = list(map(tuple.__new__, repeat(Mail), rows))  # `Mail(...)` costs several times as much.
+    greylist = extension.greylist
+    is_early = not extension.knows_settings()
+
+    def on_answers(places: Sequence[int], answers: Sequence[Verdict | RaftclusterError]) -> None:
+        try:
+            if is_early:
+                answers = [_early_error() if each is WITHOUT_SETTINGS else each for each in answers]
+                for place, answer in zip(places, answers, strict=True):
+                    if isinstance(answer, Verdict):
+                        greylist.decided(mails[place], answer, _SOURCE)
+        finally:
+            on_result((places, answers), None)
+
+    source = "" if is_early else _SOURCE
+    greylist.submit_many(on_answers, mails, source=source, deadline=min(deadline, WORKER_CHECK_SECONDS) * NODE_SHARE)
+
+
+CHECK_MANY: Final = CALLS.add(
+    Call(
+        "greylist.check_many",
+        shortcut=Shortcut(_is_list, _submit_list, _verdict_fields, "checks", _probe_check, list_of=CHECK),
+    )
 )
 
 

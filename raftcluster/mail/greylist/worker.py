@@ -14,15 +14,15 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from operator import attrgetter
+from typing import Any, Final
 
 from raftcluster.calls.call import OnResult
-from raftcluster.calls.conversation import OnAnswer, OutgoingCall
+from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_client import WorkerBacklog
 from raftcluster.calls.node_connection import GRACE_SECONDS, NodeConnection
-from raftcluster.calls.protocol import VALUE
+from raftcluster.calls.protocol import LIST_ITEMS, VALUE, ListAnswer
 from raftcluster.calls.remote_stream import StreamClient
-from raftcluster.calls.shared_socket import CallGroup
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
@@ -33,25 +33,40 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.reasons import AUTHENTICATED
-from raftcluster.mail.greylist.remote import CHECK, COUNT_UNDECIDED, RemoteGreylist, is_check
+from raftcluster.mail.greylist.remote import (
+    CHECK,
+    CHECK_MANY,
+    COUNT_UNDECIDED,
+    RemoteGreylist,
+    has_field_types,
+    is_check,
+)
 from raftcluster.mail.greylist.stages.answer_sheet import (
     Answer,
     AnswerSheet,
     OnAnswers,
     answer_one,
+    check_client,
     check_mail,
     check_types,
     check_valid,
     to_mails,
 )
-from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT, SLICE_MAILS, Release, SlicedList, SliceSteps
+from raftcluster.mail.greylist.stages.sliced_list import (
+    LIST_IN_FLIGHT,
+    SLICE_MAILS,
+    Release,
+    SlicedList,
+    SliceSteps,
+    slices,
+)
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 from raftcluster.mail.text import cut
 
-T = TypeVar("T")
-
 _UNSENT: Final = (Unavailable, FrameError)
 """Errors that prevent a check from being sent: its thread cannot run, or the check is larger than a frame."""
+_UNDECIDED: Final = (*CANNOT_DECIDE, MissingPrivilege, FrameError)
+"""Errors for which the worker gives a verdict of its own."""
 _LIST_WINDOW: Final = 2 * SLICE_MAILS
 """Number of mails of a long list that are in flight. The worker's other calls queue behind them in the socket."""
 _RELEASE_MAILS: Final = 256
@@ -61,6 +76,12 @@ _LEAST_SECONDS: Final = 0.001
 _AUTHENTICATED: Final = Verdict(action=PASS, reason=AUTHENTICATED)
 _DEFAULTS: Final = Settings()
 _warnings: Final = QuietLog(get_logger("raftcluster.workers"))
+_POOL: Final = attrgetter("pool")
+
+_Columns = list[Sequence[Any]]
+"""The mails of a list call: for each argument of a check, the values of all mails."""
+
+assert SLICE_MAILS <= LIST_ITEMS, "A slice fits into a list call."
 
 
 class WorkerGreylist(RemoteGreylist):
@@ -191,12 +212,15 @@ class WorkerGreylist(RemoteGreylist):
         check_deadline(deadline)
         if len(mails) > LIST_IN_FLIGHT:
             return self._sliced(connection, mails, deadline).run()
-        _validate(mails)
-        checks = [self._outgoing(_to_fields(mail), deadline) for mail in mails]
-        answers = connection.wait_all(checks)
-        return [
-            self._verdict(connection, check.arguments, *answer) for check, answer in zip(checks, answers, strict=True)
-        ]
+        parts = _valid_parts(mails)
+        verdicts = []
+        answers_of_parts = connection.wait_lists([self._outgoing_list(columns, deadline) for _, columns in parts])
+        for (part, _), answers in zip(parts, answers_of_parts, strict=True):
+            sheet = AnswerSheet(part, lambda: None)
+            for answer in answers:
+                self._call_back_list(sheet.put, connection, part, answer)
+            verdicts += sheet.verdicts()
+        return verdicts
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """The asyncio version of `check_many`."""
@@ -204,7 +228,8 @@ class WorkerGreylist(RemoteGreylist):
         check_deadline(deadline)
         if len(mails) > LIST_IN_FLIGHT:
             return await self._sliced(self._client.connection(), mails, deadline).arun()
-        _validate(mails)
+        parts = _valid_parts(mails)
+        connection = self._client.connection()
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
 
@@ -212,10 +237,17 @@ class WorkerGreylist(RemoteGreylist):
             with suppress(RuntimeError):  # The loop is closed.
                 loop.call_soon_threadsafe(done.set)
 
-        sheet = AnswerSheet(mails, on_done)
-        self._send_group(self._client.connection(), sheet.put, mails, deadline)
-        await done.wait()
-        return sheet.verdicts()
+        sheets = [AnswerSheet(part, on_done) for part, _ in parts]
+        for sheet, (_, columns) in zip(sheets, parts, strict=True):
+            on_answer = partial(self._call_back_list, sheet.put, connection, sheet.mails)
+            connection.send_list(self._outgoing_list(columns, deadline), on_answer)
+        verdicts = []
+        for sheet in sheets:
+            while not sheet.is_complete:
+                await done.wait()
+                done.clear()
+            verdicts += sheet.verdicts()
+        return verdicts
 
     def submit_many(self, callback: OnAnswers, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> None:
         """Start checks for several mails, and return without waiting for the verdicts.
@@ -236,24 +268,37 @@ class WorkerGreylist(RemoteGreylist):
         _check_limits(mails, deadline)
         connection = self._client.connection()
         connection.check_room(len(mails))
-        self._make_calls(connection.send, connection, callback, mails, deadline)
+        for place, mail in enumerate(mails):
+            try:
+                check_types(mail)
+                fields = _to_fields(mail)
+                on_answer = partial(self._call_back, partial(answer_one, callback, place), connection, fields)
+                connection.send(self._outgoing(fields, deadline), on_answer)
+            except _UNSENT as error:
+                callback((place,), self._undecided(connection, [mail], error))
+            except RaftclusterError as error:
+                callback((place,), (error,))
 
     def _sliced(self, connection: NodeConnection, mails: list[Mail], deadline: float) -> SlicedList:
         """Prepare the check of a list that is too long to be sent at once."""
         end = time.monotonic() + deadline
 
+        def validate(part: list[Mail], offset: int) -> None:
+            _valid_columns(part, offset)
+
         def start(sheet: AnswerSheet, release: Release) -> None:
-            unreleased = 0
+            answered = released = 0
 
             def on_answers(places: Sequence[int], answers: Sequence[Answer]) -> None:
-                nonlocal unreleased
-                unreleased += len(places)
-                if unreleased >= _RELEASE_MAILS:  # Only the last slice has a remainder, and nothing follows it.
-                    release(unreleased)
-                    unreleased = 0
+                nonlocal answered, released
+                answered += len(places)
+                if answered - released >= _RELEASE_MAILS or answered == len(sheet.mails):
+                    release(answered - released)
+                    released = answered
                 sheet.put(places, answers)
 
-            self._send_group(connection, on_answers, sheet.mails, end - time.monotonic())
+            outgoing = self._outgoing_list(_to_columns(sheet.mails), end - time.monotonic())
+            connection.send_list(outgoing, partial(self._call_back_list, on_answers, connection, sheet.mails))
 
         def finish(sheet: AnswerSheet) -> list[Verdict]:
             # An answer is missing only while the connection's thread is blocked, which counts the check later.
@@ -265,44 +310,26 @@ class WorkerGreylist(RemoteGreylist):
             error = Unavailable("no time is left for the rest of the list", subject="mails", remedy=remedy)
             return self._undecided(connection, part, error)
 
-        steps = SliceSteps(_validate, start, finish, skip)
+        steps = SliceSteps(validate, start, finish, skip)
         return SlicedList(mails, steps, decide_by=end, answer_by=end + GRACE_SECONDS, window=_LIST_WINDOW)
 
-    def _send_group(self, connection: NodeConnection, callback: OnAnswers, mails: list[Mail], deadline: float) -> None:
-        """Check valid mails once there is room for them."""
+    def _outgoing_list(self, columns: _Columns, deadline: float) -> OutgoingCall:
+        """Return the call for a slice of valid mails."""
+        deadline = max(float(deadline), _LEAST_SECONDS)
+        patience = self._client.patience(deadline)
+        return OutgoingCall(CHECK_MANY, [*columns, deadline], None, deadline, patience, with_timeout=_with_deadline)
 
-        def fail(error: RaftclusterError) -> None:
-            answers = [error] * len(mails) if _lacks_greylist(connection) else self._undecided(connection, mails, error)
-            callback(range(len(mails)), answers)
-
-        make = partial(self._make_calls, connection.call_of_group, connection, callback, mails)
-        try:
-            if mails:
-                connection.send_group(CallGroup(len(mails), time.monotonic(), deadline, make, fail))
-        except Unavailable as error:
-            fail(error)
-
-    def _make_calls(
-        self,
-        make: Callable[[OutgoingCall, OnAnswer], T],
-        connection: NodeConnection,
-        callback: OnAnswers,
-        mails: list[Mail],
-        deadline: float,
-    ) -> list[T]:
-        """Pass each mail's call to `make`, and return the results. A mail for which that fails is answered now."""
-        made = []
-        for place, mail in enumerate(mails):
-            try:
-                check_types(mail)
-                fields = _to_fields(mail)
-                on_answer = partial(self._call_back, partial(answer_one, callback, place), connection, fields)
-                made.append(make(self._outgoing(fields, deadline), on_answer))
-            except _UNSENT as error:
-                callback((place,), self._undecided(connection, [mail], error))
-            except RaftclusterError as error:
-                callback((place,), (error,))
-        return made
+    def _call_back_list(
+        self, callback: OnAnswers, connection: NodeConnection, mails: list[Mail], answer: ListAnswer
+    ) -> None:
+        """Pass on what `_verdict` would return or raise for each of the valid mails that share this answer."""
+        places, kind, value = answer
+        if kind == VALUE:
+            callback(places, [self._to_verdict(value)] * len(places))
+        elif isinstance(value, _UNDECIDED) and not _lacks_greylist(connection):
+            callback(places, self._undecided(connection, [mails[place] for place in places], value))
+        else:
+            callback(places, [self._client.error(connection, CHECK.name, value)] * len(places))
 
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
         """Return the call for a check.
@@ -334,14 +361,17 @@ class WorkerGreylist(RemoteGreylist):
 
     def _verdict(self, connection: NodeConnection, fields: list[Value], kind: int, value: Value) -> Verdict:
         if kind == VALUE:
-            known, verdict = self._last
-            if verdict is None or known != value:
-                verdict = Verdict(*value)
-                self._last = value, verdict
-            return verdict
-        if not isinstance(value, (*CANNOT_DECIDE, MissingPrivilege, FrameError)):
+            return self._to_verdict(value)
+        if not isinstance(value, _UNDECIDED):
             raise self._client.error(connection, CHECK.name, value)
         return self._without_node(connection, _to_mail(fields), value)
+
+    def _to_verdict(self, value: Value) -> Verdict:
+        known, verdict = self._last
+        if verdict is None or known != value:
+            verdict = Verdict(*value)
+            self._last = value, verdict
+        return verdict
 
     def _without_node(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
         """Return the fallback verdict for a check that the node did not decide.
@@ -387,10 +417,35 @@ def _lacks_greylist(connection: NodeConnection) -> bool:
     return about is not None and "without" not in about and "without" not in connection.last_facts
 
 
-def _validate(mails: list[Mail], offset: int = 0) -> None:
-    """Raise `Rejected` for the first invalid mail of the slice at `offset` in the caller's list."""
+def _valid_parts(mails: list[Mail]) -> list[tuple[list[Mail], _Columns]]:
+    """Return each slice of the mails with its columns. Raises `Rejected` for the first invalid mail."""
+    return [(part, _valid_columns(part, offset)) for offset, part in slices(mails)]
+
+
+def _valid_columns(mails: list[Mail], offset: int) -> _Columns:
+    """Return the columns of the slice at `offset` in the caller's list. Raises `Rejected` for its first invalid mail.
+
+    Testing whole columns is several times cheaper than `check_mail`, which has the last word on all that fail.
+    """
+    if {Mail}.issuperset(map(type, mails)) and not any(map(_POOL, mails)):
+        columns = clients, _, recipients, *_ = _to_columns(mails)
+        if has_field_types(columns) and all(recipients):
+            with suppress(Rejected):
+                for client in set(clients):
+                    check_client(client)
+                return columns
     for place, mail in enumerate(mails, offset):
         check_mail(mail, place)
+    return _to_columns(mails)
+
+
+def _to_columns(mails: list[Mail]) -> _Columns:
+    """Return what `_to_fields` does, as a column for each field. A HELO name in bytes becomes a string."""
+    clients, client_names, senders, recipients, instances, authenticated, spf_pass, helos, _ = zip(*mails, strict=True)
+    if not {str}.issuperset(map(type, helos)):
+        helos = tuple(cut(each) if each is None or isinstance(each, bytes) else each for each in helos)
+    flags = list(map(bool, authenticated)), list(map(bool, spf_pass))
+    return [clients, senders, recipients, client_names, instances, *flags, helos]
 
 
 def _with_deadline(fields: Value, deadline: float) -> Value:

@@ -15,6 +15,8 @@ from raftcluster import Client, Mail, Worker
 from tests.support.varied_mail import varied_mail
 
 SECONDS = 60.0
+LONG_LIST = 1_200
+"""More mails than one list call holds."""
 
 
 def check_mail(worker: Worker, word: str) -> None:
@@ -26,6 +28,11 @@ def check_mail(worker: Worker, word: str) -> None:
     assert asyncio.run(worker.greylist.acheck(**third, deadline=SECONDS)).reason == "new"
     verdicts = worker.greylist.check_many([Mail(**first), Mail(**fourth)], deadline=SECONDS)
     assert [verdict.reason for verdict in verdicts] == ["early", "new"]
+    mails = [Mail(**mail) for mail in islice(varied_mail(f"{word}-list"), LONG_LIST)]
+    verdicts = asyncio.run(worker.greylist.acheck_many(mails[::2], deadline=SECONDS))
+    assert [verdict.reason for verdict in verdicts] == ["new"] * (LONG_LIST // 2)
+    verdicts = worker.greylist.check_many(mails, deadline=SECONDS)
+    assert [verdict.reason for verdict in verdicts] == ["early", "new"] * (LONG_LIST // 2)
 
 
 def read_streams(caller: Worker | Client, prefix: str) -> None:

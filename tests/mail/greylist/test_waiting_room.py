@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -14,8 +13,8 @@ import pytest
 from raftcluster import Mail, OutcomeUnknown, Rejected, Unavailable, Worker, WorkerServer
 from raftcluster.mail.greylist.stages import overdue, waiting_room
 from raftcluster.testing import Cluster
+from tests.support.held_node import HeldNode
 from tests.support.helpers import eventually
-from tests.support.local_node import LocalNode
 
 pytestmark = pytest.mark.slow
 
@@ -23,36 +22,6 @@ IN_FLIGHT = 4_096
 LONG = IN_FLIGHT + 1_100
 PATIENT = 600
 MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
-
-
-class HeldNode(LocalNode):
-    """A node whose cluster answers no check until `resume`."""
-
-    def __init__(self):
-        super().__init__()
-        self.greylist.configure({"on_unavailable": "defer", "text": "%r"})
-        self.greylist.preload()
-        self.greylist._watch.start()
-        self.logged = []
-        self.greylist.decided = lambda mail, verdict, source: self.logged.append(verdict)
-        self.commands = []
-        self._is_held = True
-        self._lock = threading.Lock()
-        self.host.submit = self._hold
-
-    def _hold(self, *arguments, **options):
-        with self._lock:
-            self.commands.append((arguments, options))
-            if self._is_held:
-                return
-        self.submit(*arguments, **options)
-
-    def resume(self):
-        with self._lock:
-            self._is_held = False
-            held = self.commands.copy()
-        for arguments, options in held:
-            self.submit(*arguments, **options)
 
 
 @pytest.fixture
