@@ -188,8 +188,9 @@ class ClientConnection:
         # Maximum answer size that the client accepts.
         self._answer_bytes = server.frame_bytes
         self._pending: set[int] = set()
-        # The number of unanswered items of each pending list call, and their sum.
+        # The number of unanswered items of each pending list call, less the one that `_pending` counts.
         self._lists: dict[int, int] = {}
+        # The sum of `_lists`.
         self._listed = 0
         self._out: list[bytes] = []
         self._long_answers = LongAnswers()
@@ -271,18 +272,19 @@ class ClientConnection:
         """Count the call as `size` calls until its items are answered. Raises `Unavailable` if there are too many."""
         if self._listed >= LISTED_ITEMS:
             raise Unavailable(f"{self._listed} calls are pending", subject="list", remedy="wait for some to finish")
-        self._lists[number] = size
-        self._listed += size
+        self._lists[number] = size - 1
+        self._listed += size - 1
 
     def send_items(self, number: int, count: int, rows: Value) -> None:
         """Send the answers for `count` items of a list call, unless it has already failed as a whole."""
-        missing = self._lists.get(number, 0)
-        if missing > count:
+        if number not in self._lists:
+            return
+        if count > self._lists[number]:
+            self.send(number, VALUE, rows)
+        else:
             self._lists[number] -= count
             self._listed -= count
             self.send(number, ITEM, rows)
-        elif missing:
-            self.send(number, VALUE, rows)
 
     def close(self) -> None:
         """Disconnect immediately. Idempotent."""
@@ -342,7 +344,9 @@ class ClientConnection:
         try:
             if self._decoding is not None:
                 self._on_decoded(self._decoding)
-            while not self._is_finishing and not self.unsent and self._unanswered() < limits.WORKER_PENDING:
+            while (
+                not self._is_finishing and not self.unsent and len(self._pending) + self._listed < limits.WORKER_PENDING
+            ):
                 if reader.size > LARGE_FRAME_BYTES and (body := reader.take_awaited()) is not None:
                     self.request_bytes = len(body)
                     self._decoding = asyncio.wrap_future(self._traffic.decode(body))
@@ -364,9 +368,6 @@ class ClientConnection:
             self.close()  # Otherwise the client would keep waiting for answers to the rest of its frame.
             raise
         self._pause(True)
-
-    def _unanswered(self) -> int:
-        return len(self._pending) - len(self._lists) + self._listed
 
     def _on_decoded(self, decoding: asyncio.Future[LargeFrame | RefusedCall]) -> None:
         self._decoding = None
@@ -479,7 +480,7 @@ class ClientConnection:
         else:
             for frame in frames(out):
                 self._write(frame)
-        if self._is_paused and self._unanswered() <= limits.WORKER_PENDING // 2:
+        if self._is_paused and len(self._pending) + self._listed <= limits.WORKER_PENDING // 2:
             self._traffic.soon(self.proceed)
 
     def _write(self, data: bytes) -> None:

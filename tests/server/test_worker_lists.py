@@ -301,7 +301,7 @@ def test_node_stops_reading_from_a_connection_whose_lists_reach_the_limit(node, 
 def test_node_refuses_further_lists_of_one_frame(server, monkeypatch):
     monkeypatch.setattr(client_connection, "LISTED_ITEMS", 4)
     with RawClient(server.path) as raw:
-        raw.send(*([number, CHECK_MANY, columns(2), None] for number in (1, 2, 3)))
+        raw.send(*([number, CHECK_MANY, columns(3), None] for number in (1, 2, 3)))
         number, kind, error = raw.receive()
     assert (number, kind, error["code"]) == (3, protocol.ERROR, Unavailable.code)
 
