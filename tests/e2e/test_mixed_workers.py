@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -16,6 +18,7 @@ from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
 from tests.support.served import SECONDS, Downgradable, Served, ServedCluster
+from tests.support.varied_mail import varied_mail
 
 
 class DowngradableWithWorkers(Downgradable, WithWorkers):
@@ -64,6 +67,22 @@ def test_workers_survive_a_node_downgrade_and_upgrade(
         call_in_every_way("downgraded")
         restart(node, ROOT)
         call_in_every_way("upgraded")
+
+
+def test_long_list_is_finished_by_the_older_release_that_replaces_a_killed_node(
+    node: Served, installed: Callable[[str], Path]
+) -> None:
+    released = installed("0.9.1")
+    mails = [raftcluster.Mail(**mail, instance="1") for mail in islice(varied_mail("killed"), 20_000)]
+    with ThreadPoolExecutor() as pool, raftcluster.Worker(socket_of(node)) as worker:
+        result = pool.submit(worker.greylist.check_many, mails, deadline=2 * SECONDS)
+        eventually(lambda: node.client.greylist.stats()["records"], SECONDS, "the list has begun")
+        node.kill()
+        node.code = released
+        node.start()
+        verdicts = result.result()
+        assert {(each.reason, each.degraded) for each in verdicts} == {("new", False)}
+        assert worker.greylist.stats()["records"] == len(mails)
 
 
 @pytest.mark.nightly

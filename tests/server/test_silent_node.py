@@ -85,7 +85,7 @@ def test_calls_to_an_unresponsive_node_time_out_by_default(server, worker, monke
 def test_all_fast_calls_have_a_default_deadline():
     calls = Client("unused")._calls.values()
     without = {call.name for call in calls if call.workers and call.seconds is None and not call.is_stream}
-    get_one_when_made = "check config.delete config.set config.transact"
+    get_one_when_made = "check config.delete config.set config.transact greylist.check_many"
     ask_the_node_first = "config.rollback greylist.correspondents.add"
     may_take_long = """config.local.delete config.local.set config.verify greylist.lists.test greylist.renew_exemptions
     quarantine.describe quarantine.headers quarantine.is_malware quarantine.release quarantine.release_many
