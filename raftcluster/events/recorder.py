@@ -93,9 +93,10 @@ class Recorder:
     def _emit(self, event: Event) -> Event:
         self.outlet.send(event)
         level = logging.WARNING if SEVERITIES[event.kind.severity] <= SEVERITIES["warning"] else logging.INFO
-        # Error trackers group records by their template, so the event's name is part of it.
-        template = event.kind.name.replace("%", "%%") + ": %s"
-        log.log(level, template, event.message)
+        # Error trackers group records by their template, so the event's name is part of it. Applications' log filters
+        # read the name from the first argument, which `%.0s` takes without printing it.
+        template = event.kind.name.replace("%", "%%") + "%.0s: %s"
+        log.log(level, template, event.kind.name, event.message)
         return event
 
     def _write_unwritten(self) -> None:

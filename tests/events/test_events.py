@@ -92,8 +92,16 @@ def test_each_kind_of_event_has_its_own_log_template(tmp_path: Path, caplog: pyt
     recorder = Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE)
     events = [recorder.write("node-failed", reason=reason) for reason in ("a", "100%s")]
     events.append(recorder.write("node-stopped"))
-    assert [each.msg for each in caplog.records] == ["node-failed: %s", "node-failed: %s", "node-stopped: %s"]
+    first, second, other = (each.msg for each in caplog.records)
+    assert first == second != other
     assert caplog.messages == [f"{each.kind.name}: {each.message}" for each in events]
+
+
+def test_log_filters_find_the_name_and_the_message_of_an_event_in_its_arguments(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    event = Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE).write("node-failed", reason="a")
+    assert [each.args for each in caplog.records] == [("node-failed", event.message)]
 
 
 def test_control_characters_in_event_messages_are_replaced(tmp_path: Path) -> None:
