@@ -62,7 +62,7 @@ def plain_arguments(*exempt: str) -> Callable[[C], C]:
 
     def decorate(kind: C) -> C:
         for name, method in list(vars(kind).items()):
-            is_public = name == "__call__" or not name.startswith("_")
+            is_public = not name.startswith("_")
             if is_public and inspect.isfunction(method) and name not in exempt and name.removeprefix("a") not in exempt:
                 setattr(kind, name, _with_plain_arguments(method))
         return kind

@@ -9,7 +9,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
-from raftcluster.internal.plain_arguments import plain_arguments
+from raftcluster.internal.plain_arguments import plain_argument, plain_arguments, refuse_timedelta
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers, twin
 from raftcluster.internal.waiting.lines import Lines
@@ -83,6 +83,10 @@ class Leases:
             Rejected: The name or a duration is invalid, or `on_lost` is a coroutine function.
         """
         forks.notice()
+        # `wait` is only a default, which `acquire` may override. So the lease checks it when it is used.
+        name = plain_argument(Leases.__call__, "name", name)
+        refuse_timedelta("seconds", seconds)
+        refuse_timedelta("at_least", at_least)
         check_name(name)
         check_not_async("on_lost", on_lost)
         check_times(milliseconds(seconds), milliseconds(at_least))

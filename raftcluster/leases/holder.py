@@ -37,7 +37,7 @@ from raftcluster.internal.concurrency.context_variables import start_without_con
 from raftcluster.internal.concurrency.supervision import join_thread
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.confinement import refuse_waiting
-from raftcluster.internal.plain_arguments import plain_arguments
+from raftcluster.internal.plain_arguments import plain_arguments, refuse_timedelta
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import current_caller, exempt_from_once, request_id
 from raftcluster.internal.system import forks
@@ -332,7 +332,9 @@ class Lease:
             raise Rejected(f"{self.name} is already held by this lease", subject=self.name)
 
     def _seconds_to_wait(self, wait: float | None) -> float:
-        return max(0.0, self._wait if wait is None else wait)  # Also maps NaN to 0.
+        seconds = self._wait if wait is None else wait
+        refuse_timedelta("wait", seconds)
+        return max(0.0, seconds)  # Also maps NaN to 0.
 
     def _is_held_by_caller(self) -> bool:
         """Return whether the current task or thread acquired a lease with this name and still holds it."""

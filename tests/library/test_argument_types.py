@@ -10,6 +10,7 @@ import enum
 import inspect
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import wraps
 from operator import attrgetter
 from typing import Any
 
@@ -103,7 +104,7 @@ def test_conversion_leaves_endless_values_to_the_validation(cluster: Cluster) ->
 def _methods(host: Any, parts: str) -> Iterator[tuple[str, Callable[..., Any]]]:
     owners = {part: attrgetter(part)(host) for part in parts.split()}
     owners["a lease"] = host.lease("unused")
-    yield "lease", host.lease
+    yield "lease", wraps(host.lease.__call__)(lambda **given: host.lease(**given).acquire())
     yield "query", host.query
     yield "aquery", host.aquery
     yield "propose", host.propose
@@ -135,6 +136,14 @@ def test_timedelta_is_refused_with_the_name_of_its_parameter(cluster: Cluster, h
         for case, error in outcomes.items()
         if not (isinstance(error, Rejected) and error.subject == case[1] and "seconds" in error.remedy)
     } == {}
+
+
+def test_default_wait_of_a_lease_is_refused_only_when_it_is_used(host: Any) -> None:
+    lease = host.lease("overridden", wait=MINUTE)
+    assert lease.acquire(wait=SECONDS)
+    lease.release()
+    with pytest.raises(Rejected, match="give seconds"):
+        asyncio.run(lease.aacquire())
 
 
 @pytest.mark.parametrize("released_class", [TypeError, FrameError])
