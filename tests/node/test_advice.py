@@ -156,7 +156,9 @@ def test_refused_link_is_corrected_on_the_host_that_disagrees_with_the_majority(
     refusals = dict.fromkeys(refusing.split(), "schemas differ")
     step = advice_for(Situation("mx1", standings, voters.split(), voters.split(), refusals=refusals))
     (command,) = step["alternatives"][0]["commands"]
-    assert (step["host"], command["host"], command["text"]) == (faulty, faulty, "correct this: schemas differ")
+    assert (command["host"], command["text"]) == (faulty, "correct this: schemas differ")
+    (gone,) = step["alternatives"][-1]["conditions"]
+    assert (gone["code"], gone["host"], step["host"], step["if_gone"]["host"]) == ("gone", "mx2", "mx2", "mx2")
 
 
 def test_rejoin_is_suggested_only_when_enough_members_are_up() -> None:

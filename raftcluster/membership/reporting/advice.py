@@ -387,17 +387,15 @@ def _wait_for_link(situation: Situation, name: str) -> Step:
     """Return the step for a member that is running but has no link."""
     alternatives = [Alternative([HostCommand(name, "wait", "wait for the link")])]
     detail = ""
-    host = name
     if name in situation.refusals:
         # A refusal only shows that its two ends disagree. If a majority disagrees with this host, the fault is here.
-        if is_endorsed(situation.voters, situation.refusals):
-            host = situation.me
+        host = situation.me if is_endorsed(situation.voters, situation.refusals) else name
         alternatives = [Alternative([HostCommand(host, "repair", f"correct this: {situation.refusals[name]}")])]
         detail = ", because the link is refused"
     if situation.standings[name] is not MemberStanding.OUTSIDE or name == situation.me:
-        return _step(situation, name, host, alternatives, detail=detail)
+        return _step(situation, name, name, alternatives, detail=detail)
     alternatives.append(Alternative([look_at(name)], [Condition("lasts")]))
-    return _step(situation, name, host, alternatives, detail=detail, if_gone=_stop_retired(situation, name))
+    return _step(situation, name, name, alternatives, detail=detail, if_gone=_stop_retired(situation, name))
 
 
 def _follow_recovery(situation: Situation, name: str) -> Step:
