@@ -12,7 +12,7 @@ import textwrap
 
 import pytest
 
-from tests.support.checkout import ROOT
+from tests.support.checkout import ROOT, files
 
 TOO_BROAD = ("Rejected", "Refusal")
 
@@ -32,7 +32,9 @@ def _uses(program: str) -> list[str]:
 
 def test_programs_use_rejected_only_as_a_base_class() -> None:
     programs = [(path, path.read_text()) for path in ROOT.glob("examples/**/*.py")]
-    for page in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]:
+    # Git ignores the generated reference, whose blocks are signatures and not programs.
+    manual = [ROOT / each for each in files() if each.parts[0] == "docs" and each.suffix == ".md"]
+    for page in [ROOT / "README.md", *manual]:
         blocks = re.findall(r"^ *```python\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL)
         programs += [(page, textwrap.dedent(block)) for block in blocks]
     suspects = [(path, program) for path, program in programs if any(name in program for name in TOO_BROAD)]
