@@ -122,8 +122,9 @@ def create_app(shop: Shop) -> FastAPI:
     @app.post("/orders", status_code=202)
     async def post_order(order: Order) -> None:
         """Accept an order. After the status 503, send the same order again, to any host."""
-        if len(order.article) > MAX_ARTICLE_CHARACTERS or not order.article.isprintable():
-            raise HTTPException(422, f"an article has at most {MAX_ARTICLE_CHARACTERS} printable characters")
+        has_lone_surrogate = any("\ud800" <= each <= "\udfff" for each in order.article)  # JSON allows those.
+        if len(order.article) > MAX_ARTICLE_CHARACTERS or has_lone_surrogate:
+            raise HTTPException(422, f"an article has at most {MAX_ARTICLE_CHARACTERS} characters of valid Unicode")
         await shop.accept(order)
 
     @app.get("/orders/count")
@@ -139,7 +140,7 @@ def create_app(shop: Shop) -> FastAPI:
     @app.post("/dead-letters/{id}/retry", status_code=202)
     async def retry_dead_letter(id: int) -> None:
         """Give a dead letter new attempts."""
-        if not await shop.orders.retry.acall(id):
+        if not 0 <= id < 2**63 or not await shop.orders.retry.acall(id):
             raise HTTPException(404, f"there is no dead letter {id}")
 
     @app.post("/stocktakings")
