@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from raftcluster.assembly import process_protocol
 from raftcluster.errors import NotRunning, RaftclusterError, Refusal
+from raftcluster.internal.closing import closed_on_error, open_descriptor
 from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.loggers import get_logger
@@ -27,6 +28,7 @@ log = get_logger("raftcluster.service")
 PROGRAM: Final = "from raftcluster.cli.serve_child import main; main()"
 """Python source for the child. Its arguments are the descriptor for its reports and, for `ps`, the data directory."""
 _READ_BYTES: Final = 65_536
+_STANDARD_STREAMS: Final = 3
 
 
 class NodeProcess:
@@ -44,12 +46,12 @@ class NodeProcess:
         self.failure: RaftclusterError | None = None
         """The error that has prevented the start, or has ended the node."""
         self.closing_error: RaftclusterError | None = None
-        self._is_exit_expected = False
+        self._is_closed = False
         self._directory = directory
         self._supervisor = supervisor
-        command = interpreter.command_with_own_imports(PROGRAM)
+        self._is_released = False
         try:
-            self._start(command)
+            self._start(interpreter.command_with_own_imports(PROGRAM))
         except OSError as error:
             remedy = interpreter.REMEDY if error.filename else ""
             raise Refusal(f"cannot start the node's process: {error}", subject="interpreter", remedy=remedy) from error
@@ -69,17 +71,19 @@ class NodeProcess:
             )
             for descriptor in (standard_input, self._orders, self._reports):
                 forks.release(descriptor)  # Not earlier, because gevent's `Popen` runs the hooks of a fork.
-            self._reader = run_on_thread("raftcluster-child", self._follow)
-            until_read.pop_all()  # The reader closes its pipe.
             self._lock = until_release.pop_all()
+            until_read.pop_all()  # The reader closes its pipe.
+        with closed_on_error(self._lock):
+            self._reader = run_on_thread("raftcluster-child", self._follow)
 
     def send(self, kind: process_protocol.Kind, value: object = None) -> None:
-        """Send a message to the child. It is harmless if the child has exited."""
-        process_protocol.send(self._orders, kind, value)
+        """Send a message to the child. It is harmless if the child has exited, or is released."""
+        if not self._is_released:
+            process_protocol.send(self._orders, kind, value)
 
     def release(self) -> None:
         """Make the child end as if this program had exited, without waiting for that. A second call does nothing."""
-        self._is_exit_expected = True
+        self._is_released = True
         self._lock.close()
 
     def join(self) -> None:
@@ -105,7 +109,7 @@ class NodeProcess:
         """Yield the child's reports until it has exited."""
         waiting = select.poll()
         waiting.register(self._reports, select.POLLIN)
-        unfinished = b""
+        unfinished = bytearray()
         with open(self._reports, "rb", buffering=0) as reports:
             while os.getpid() == self.parent:  # Under gevent, this loop also survives in a fork.
                 # The pipe does not end while a fork of either process has its writing end.
@@ -113,8 +117,10 @@ class NodeProcess:
                 if waiting.poll(0 if has_exited else 1000 * LOOK_SECONDS):
                     if not (data := reports.read(_READ_BYTES)):
                         return
-                    *lines, unfinished = (unfinished + data).split(b"\n")
-                    yield from lines
+                    unfinished += data
+                    if b"\n" in data:
+                        *lines, unfinished = unfinished.split(b"\n")
+                        yield from map(bytes, lines)
                 elif has_exited:
                     return
 
@@ -132,14 +138,14 @@ class NodeProcess:
                 self.failure = process_protocol.revive_error(value)
                 self.has_ended = True
             case "closed":
-                self._is_exit_expected = True
+                self._is_closed = True
                 if self.has_started:
                     self.closing_error = process_protocol.revive_error(value)
                 else:
                     self.failure = process_protocol.revive_error(value)
 
     def _on_exit(self, code: int) -> None:
-        if self._is_exit_expected:
+        if self._is_closed or self._is_released:
             return
         if code < 0:
             how = f"was killed by signal {-code} ({signal.strsignal(-code)})"
@@ -153,8 +159,15 @@ class NodeProcess:
 
 
 def _pipe(closes_reading_end: ExitStack, closes_writing_end: ExitStack) -> tuple[int, int]:
-    """Return the reading and the writing end of a new pipe."""
-    reading, writing = os.pipe()
+    """Return the reading and the writing end of a new pipe.
+
+    Neither takes the number of a closed standard stream, to which the program may still print, or which it may replace.
+    """
+    # Moving the ends afterward would not do: gevent closes a pipe later, and that would release the lock.
+    with ExitStack() as placeholders:
+        while placeholders.enter_context(open_descriptor(os.devnull, os.O_RDONLY)) < _STANDARD_STREAMS:
+            pass
+        reading, writing = os.pipe()
     closes_reading_end.callback(os.close, reading)
     closes_writing_end.callback(os.close, writing)
     return reading, writing

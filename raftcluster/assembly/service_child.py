@@ -92,7 +92,7 @@ class ServiceChild:
         self._service: Service | None = None
         self._has_started = False
         self._is_stopped = False
-        self._is_closing = False
+        self._closing = threading.Event()
         logging.root.addHandler(QueuedHandler(_ParentHandler(self._parent, fallback_log)))
 
     def run(self) -> None:
@@ -125,13 +125,13 @@ class ServiceChild:
             self._has_started = True
             self._parent.send("started", service.postfix_line)
             try:
-                # After `stop`, a service keeps answering until the program leaves its `with` block.
-                while not self._is_closing and not service.node.closed:
+                while not self._closing.is_set() and not service.node.closed:
                     service.wait()
             except Exception as error:  # noqa: BLE001 - The parent raises it.
                 self._report("ended", error)
             else:
                 self._report("ended", None)
+            self._closing.wait()  # Whatever has ended the wait, a service answers until its `with` block is left.
 
     def _report(self, kind: process_protocol.Kind, error: Exception | None) -> None:
         if not self._parent.send(kind, process_protocol.describe_error(error)) and error is not None:
@@ -153,7 +153,7 @@ class ServiceChild:
     def _stop(self, *, closing: bool) -> None:
         self._is_stopped = True
         if closing:
-            self._is_closing = True
+            self._closing.set()
         if self._service is not None:
             self._service.stop()
 
@@ -172,16 +172,16 @@ class ServiceChild:
 
 
 def _leave_signals_to_parent() -> None:
-    """Keep running on a signal that asks to stop.
+    """Keep running on the signals with which a program is stopped, or told to reload.
 
-    A service manager may send it to all processes of the program, which needs its node until it has finished its own
+    A service manager may send them to all processes of the program, which needs its node until it has finished its own
     work. A handler is used, because the node's own children would inherit SIG_IGN.
     """
 
     def note(number: int, _: object) -> None:
         log.info("%s is ignored: the node stops with its program", signal.Signals(number).name)
 
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, note)
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())

@@ -121,18 +121,19 @@ class ServiceProcess(Stoppable):
                 subject="app",
                 remedy='start it under `if __name__ == "__main__":`, or move the classes to a module of their own',
             )
+        worker = Worker(self._workers)  # Like the child, it takes a relative path from the present working directory.
         child = NodeProcess(self._path, self._supervisor)
         try:
             self._wait_for_start(child)
-            self.worker = Worker(self._workers)
             with suppress(RaftclusterError):  # If the node has died already, `wait` reports that.
-                self.worker.about()  # The worker learns `on_unavailable`, in case the node dies before the first check.
+                worker.about()  # The worker learns `on_unavailable`, in case the node dies before the first check.
         except BaseException:
             child.release()
             child.join()
             process_queue().flush()
             raise
         self._child = child
+        self.worker = worker
         return self
 
     def _wait_for_start(self, child: NodeProcess) -> None:
@@ -166,7 +167,7 @@ class ServiceProcess(Stoppable):
     @property
     def postfix_line(self) -> str | None:
         """The main.cf restriction that makes Postfix use the policy server, or None if there is no policy server."""
-        return self._child.postfix_line
+        return self._child.postfix_line if hasattr(self, "_child") else None
 
     def _has_ended(self) -> bool:
         if self._child.has_ended and self._child.failure is not None:

@@ -56,6 +56,17 @@ def with_living_forks(service: raftcluster.ServiceProcess) -> None:
         answer_lines(service)
 
 
+def with_closed_streams(service: raftcluster.ServiceProcess) -> None:
+    kept = [os.dup(0), os.dup(1)]
+    os.closerange(0, 2)
+    with service:
+        service.worker.close()  # Its socket may have taken one of the two numbers.
+        for number, stream in enumerate(kept):
+            os.dup2(stream, number)
+        service.worker = raftcluster.Worker(sys.argv[2])
+        answer_lines(service)
+
+
 def handling_signals(service: raftcluster.ServiceProcess) -> None:
     os.setsid()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

@@ -48,7 +48,7 @@ class Talkative(Extension):
     def start(self):
         log = logging.getLogger("shop")
         log.debug("a detail")
-        log.info("%d of %s", 3, "caf\\udce9", extra={"order": 17})
+        log.info("%d of %s", 3, "caf\\udce9", extra={"order": 17, "items": {"tea"}})
         try:
             1 / 0
         except ZeroDivisionError:
@@ -243,6 +243,8 @@ def test_roster_forms_a_cluster_and_wait_reports_a_removal_and_the_destruction(r
         client.members.remove("c")
         with pytest.raises(raftcluster.Removed):
             services["c"].wait(PATIENCE_SECONDS)
+        with pytest.raises(raftcluster.Removed):
+            services["c"].worker.config.set("key", 2)
         assert services["b"].wait(0) is False
 
         words = [sys.executable, "-m", "raftcluster", "-C", tmp_path / "a", "destroy", "--every-node"]
@@ -278,10 +280,44 @@ def test_records_of_the_child_reach_the_handlers_of_this_process(level, data, sh
     expected = {logging.DEBUG: ["a detail", "3 of caf\udce9"], logging.INFO: ["3 of caf\udce9"], logging.ERROR: []}
     assert [each.getMessage() for each in others] == expected[level]
     if others:
-        assert (others[-1].msg, others[-1].order) == ("%d of %s", 17)
+        assert (others[-1].msg, others[-1].order, others[-1].items) == ("%d of %s", 17, "{'tea'}")
     assert (fault.getMessage(), fault.funcName, fault.process) == ("a fault in ['a', 'list']", "start", child)
     assert "ZeroDivisionError" in logging.Formatter().format(fault)
     caplog.clear()  # pytest cannot report a surrogate to its other processes.
+
+
+@pytest.mark.slow
+def test_record_factory_sees_the_real_fields_and_cannot_end_the_node(data, shop, caplog):
+    def factory(name, *arguments, **named):
+        if name == "raftcluster.service":
+            raise ValueError("a faulty factory")
+        record = usual(name, *arguments, **named)
+        record.package = record.name.split(".")[0]
+        return record
+
+    usual = logging.getLogRecordFactory()
+    caplog.set_level(logging.INFO)
+    logging.setLogRecordFactory(factory)
+    try:
+        with ServiceProcess(data, app="shop:Talkative") as service:
+            assert service.worker.config.set("key", 1)
+    finally:
+        logging.setLogRecordFactory(usual)
+    assert [each.package for each in caplog.records if each.name == "shop"] == ["shop", "shop"]
+    caplog.clear()  # pytest cannot report a surrogate to its other processes.
+
+
+@pytest.mark.slow
+def test_leaving_twice_writes_to_no_other_file(data, tmp_path):
+    service = ServiceProcess(data)
+    assert service.postfix_line is None
+    with service:
+        pass
+    with ExitStack() as files:
+        for _ in range(20):  # They take the numbers that the service has used.
+            files.enter_context((tmp_path / "other").open("ab"))
+        service.__exit__(None, None, None)
+    assert (tmp_path / "other").read_bytes() == b""
 
 
 @pytest.mark.slow

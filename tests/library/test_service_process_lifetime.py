@@ -76,7 +76,7 @@ def assert_closed_in_order(node, data):
     assert not (data / "workers.sock").exists()
 
 
-@pytest.mark.parametrize("name", ["started_by_thread", "with_exited_fork", "under_gevent"])
+@pytest.mark.parametrize("name", ["started_by_thread", "with_exited_fork", "with_closed_streams", "under_gevent"])
 def test_node_runs_until_the_program_leaves_the_block(name, start, data, cleanup):
     program = start(name, data)
     node = node_of(program, data, cleanup)
@@ -94,7 +94,8 @@ def test_node_survives_signals_that_the_program_handles(start, data, cleanup):
     node = node_of(program, data, cleanup)
     os.killpg(program.process.pid, signal.SIGINT)  # A terminal sends Ctrl-C to the whole process group.
     assert program.line(PATIENCE_SECONDS) == "handled"
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # systemd signals every process of a unit.
+    # systemd signals every process of a unit.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1):
         node.send_signal(number)
         eventually(lambda name=number.name: f"{name} is ignored" in program.tail(), PATIENCE_SECONDS)
     assert_node_answers(program)

@@ -34,27 +34,47 @@ def set_levels(levels: Mapping[str, int]) -> None:
 
 def describe_record(record: logging.LogRecord) -> dict[str, Any]:
     """Return a record as JSON values. It keeps its template if possible, since error trackers group by that."""
-    fields: dict[str, Any] = {name: value for name, value in vars(record).items() if type(value) in _SCALARS}
-    if "msg" in fields and type(record.args) is tuple and all(type(each) in _SCALARS for each in record.args):
+    fields = {name: value if type(value) in _SCALARS else _text_of(value) for name, value in vars(record).items()}
+    del fields["exc_info"]
+    if type(record.args) is tuple and all(type(each) in _SCALARS for each in record.args):
         fields["args"] = record.args
     else:
-        fields |= {"msg": record.getMessage(), "args": ()}
+        with suppress(Exception):  # If the arguments do not fit, the template alone is better than no record.
+            fields["msg"] = record.getMessage()
+        fields["args"] = ()
     if record.exc_info:
         fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
     return fields
 
 
+def _text_of(value: object) -> Any:
+    try:
+        return str(value)
+    except Exception:  # noqa: BLE001 - The `__str__` of an application's class may raise anything.
+        return object.__repr__(value)
+
+
 def relay(fields: Mapping[str, Any]) -> None:
     """In the parent, queue the result of `describe_record` for the logger of the same name. Never waits for it."""
     _guard_forks()
-    record = logging.makeLogRecord({**fields, "args": tuple(fields["args"])})
+    record = logging.LogRecord(*_arguments_of_factory(fields))
+    vars(record).update(fields, args=record.args)
     if logging.getLogger(record.name).isEnabledFor(record.levelno):
         process_queue().put(_handle, record)
 
 
-def _handle(record: logging.LogRecord) -> None:
-    logger = logging.getLogger(record.name)
+def _arguments_of_factory(fields: Mapping[str, Any]) -> tuple[Any, ...]:
+    place = (fields["name"], fields["levelno"], fields["pathname"], fields["lineno"])
+    return *place, fields["msg"], tuple(fields["args"]), None, fields["funcName"], fields["stack_info"]
+
+
+def _handle(relayed: logging.LogRecord) -> None:
+    """Make the record anew with the application's factory, which may be slow or fail like a handler, and handle it."""
+    logger = logging.getLogger(relayed.name)
     with _handling(os.getpid()):
+        record = logging.getLogRecordFactory()(*_arguments_of_factory(vars(relayed)))
+        # The child knows where and when the record was made. What the factory adds or redacts stays.
+        vars(record).update(vars(relayed), msg=record.msg, args=record.args)
         type(logger).handle(logger, record)  # The `handle` of a library's logger would queue the record again.
 
 
