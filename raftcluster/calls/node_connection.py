@@ -198,8 +198,8 @@ class NodeConnection:
         pending = PendingList(self._numbers, outgoing, time.monotonic(), lambda _, answer: on_answer(answer))
         try:
             self._shared.put(pending)
-        except Unavailable as error:
-            pending.deliver(ERROR, error)
+        except Unavailable as error:  # `deliver` would swallow a Ctrl-C, and this is the caller's thread.
+            on_answer(ListAnswer(range(pending.size), ERROR, error))
 
     async def await_(self, outgoing: OutgoingCall) -> Answer:
         """The asyncio version of `wait`."""

@@ -255,6 +255,25 @@ def test_list_gets_degraded_verdicts_while_a_callback_blocks_the_connection(work
     assert [each.reason for each in verdicts] == [OutcomeUnknown.code, "authenticated"]
 
 
+def test_ctrl_c_reaches_the_caller_of_a_long_list_when_no_thread_can_start(worker, monkeypatch):
+    interrupts = [KeyboardInterrupt]
+    decide_alone = worker.greylist._decide_alone
+
+    def refuse(_):
+        raise RuntimeError("can't start new thread")
+
+    def interrupt_once(*arguments):
+        if interrupts:
+            raise interrupts.pop()
+        return decide_alone(*arguments)
+
+    monkeypatch.setattr(worker.greylist, "_decide_alone", interrupt_once)
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        with pytest.raises(KeyboardInterrupt):
+            worker.greylist.check_many(mails(LIST_IN_FLIGHT + 1))
+
+
 def test_worker_decides_and_the_node_logs_nothing_while_the_settings_are_unknown(node, worker, check_many, monkeypatch):
     monkeypatch.setattr(GreylistExtension, "knows_settings", lambda _: False)
     monkeypatch.setattr(node.greylist._watch, "_overdue", lambda _: WITHOUT_SETTINGS)
