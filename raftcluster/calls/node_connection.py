@@ -46,6 +46,8 @@ GRACE_SECONDS: Final = 1.0
 This limit matters only if the socket's thread is blocked, for example by a callback.
 """
 
+OnListAnswer = Callable[[ListAnswer], None]
+
 
 class NodeConnection:
     """The sockets of one client. Thread-safe. It disconnects when it is garbage-collected."""
@@ -193,13 +195,16 @@ class NodeConnection:
             raise
         return number
 
-    def send_list(self, outgoing: OutgoingCall, on_answer: Callable[[ListAnswer], None]) -> None:
-        """Start a list call once there is room for it. `on_answer` is called until each item has had one answer."""
-        pending = PendingList(self._numbers, outgoing, time.monotonic(), lambda _, answer: on_answer(answer))
+    def send_lists(self, lists: Sequence[tuple[OutgoingCall, OnListAnswer]]) -> None:
+        """Start list calls together, once there is room. Each callback is called until its items have their answers."""
+        now = time.monotonic()
+        calls = [PendingList(self._numbers, outgoing, now, partial(_pass_on, callback)) for outgoing, callback in lists]
         try:
-            self._shared.put(pending)
+            if calls:
+                self._shared.put(*calls)
         except Unavailable as error:  # `deliver` would swallow a Ctrl-C, and this is the caller's thread.
-            on_answer(ListAnswer(range(pending.size), ERROR, error))
+            for pending, (_, callback) in zip(calls, lists, strict=True):
+                callback(ListAnswer(range(pending.size), ERROR, error))
 
     async def await_(self, outgoing: OutgoingCall) -> Answer:
         """The asyncio version of `wait`."""
@@ -276,3 +281,7 @@ def _disconnect(process: int, node: KnownNode, pool: SocketPool, shared: SharedS
     if os.getpid() == process:  # A forked child must not shut down its parent's connections.
         pool.close()
         shared.close()
+
+
+def _pass_on(callback: OnListAnswer, kind: int, answer: ListAnswer) -> None:
+    callback(answer)

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Final
 
@@ -45,6 +46,11 @@ If the application closes all descriptors, only this timeout can wake the thread
 
 _Result = tuple["asyncio.Future[Answer]", Answer]
 
+_SIZE: Final = attrgetter("size")
+
+_Calls = tuple[PendingCall, ...]
+"""Calls that are admitted together, such as the slices of one list."""
+
 
 class SharedSocket:
     """A socket and the thread that serves it. The public methods are thread-safe unless noted otherwise."""
@@ -54,14 +60,14 @@ class SharedSocket:
         self._node = node
         self._pool = pool
         self._process = os.getpid()
-        self._queue: deque[PendingCall | Callable[[], None]] = deque()
+        self._queue: deque[_Calls | Callable[[], None]] = deque()
         self._supervised = SupervisedPart("raftcluster-worker")
         self._bell = Doorbell(self._wake)
         # Several callers may race to start a thread. All threads but the first in this list exit immediately.
         self._threads: list[threading.Thread] = []
         # Only the socket's thread modifies the following attributes.
         self._conversation = Conversation(node)
-        self.room: DeadlineQueue[PendingCall] = DeadlineQueue()
+        self.room: DeadlineQueue[_Calls] = DeadlineQueue()
         """The calls that wait for room. Those that it counts as in flight are part of `pending`."""
         self._shed_at = 0.0
         self._socket: NodeSocket | None = None
@@ -109,14 +115,14 @@ class SharedSocket:
             with suppress(Unavailable):
                 self.start()
 
-    def put(self, pending: PendingCall) -> None:
-        """Start a call, or raise `Unavailable`. The call's `on_answer` will run on the socket's thread."""
+    def put(self, *calls: PendingCall) -> None:
+        """Start calls of one kind together, or raise `Unavailable`. `on_answer` will run on the socket's thread."""
         if not self.has_started or sys.is_finalizing():
             self.start()
-        self._queue.append(pending)
+        self._queue.append(calls)
         if self._node.is_closed:
             with suppress(ValueError):  # The thread has already taken the call, and will fail it.
-                self._queue.remove(pending)
+                self._queue.remove(calls)
                 raise self._node.closed_error()
         self._bell.ring()
 
@@ -203,23 +209,25 @@ class SharedSocket:
                 item = self._queue.popleft()
             except IndexError:  # The client is closed, and a caller has withdrawn its call.
                 return
-            if not isinstance(item, PendingCall):
+            if not isinstance(item, tuple):
                 item()
-            elif item.outgoing.with_timeout is None:
-                self._add(item)
+            elif (first := item[0]).outgoing.with_timeout is None:
+                for pending in item:
+                    self._add(pending)
             else:
-                self._start_or_enqueue(Ticket(item, item.size, item.since + item.outgoing.seconds))
+                size = sum(map(_SIZE, item))
+                self._start_or_enqueue(Ticket(item, size, first.since + first.outgoing.seconds))
 
     def _add(self, pending: PendingCall) -> None:
         self._conversation.add(pending)
         if pending.deadline < self._expire_at:
             self._expire_at = pending.deadline
 
-    def _start_or_enqueue(self, ticket: Ticket[PendingCall]) -> None:
+    def _start_or_enqueue(self, ticket: Ticket[_Calls]) -> None:
         now = time.monotonic()
         if self.room.try_start(ticket, now):
             self._start(ticket, now)
-        elif not self.room.enqueue(ticket, ticket.work.since):
+        elif not self.room.enqueue(ticket, ticket.work[0].since):
             self._fail(ticket.work, "too many calls are waiting")
 
     def _admit(self, now: float) -> None:
@@ -234,17 +242,19 @@ class SharedSocket:
         for ticket in self.room.expire(now):
             self._fail(ticket.work, text)
 
-    def _fail(self, pending: PendingCall, text: str) -> None:
-        pending.deliver(ERROR, self._conversation.unsent_error(text))
+    def _fail(self, calls: _Calls, text: str) -> None:
+        for pending in calls:
+            pending.deliver(ERROR, self._conversation.unsent_error(text))
 
-    def _start(self, ticket: Ticket[PendingCall], now: float) -> None:
-        pending = ticket.work
-        del ticket.work  # The call is about to refer to the ticket, and must not form a cycle with it.
-        pending.deduct_wait(now)
-        pending.on_answer = partial(self._release, ticket, pending.on_answer)
-        self._add(pending)
+    def _start(self, ticket: Ticket[_Calls], now: float) -> None:
+        calls = ticket.work
+        del ticket.work  # The calls are about to refer to the ticket, and must not form a cycle with it.
+        for pending in calls:
+            pending.deduct_wait(now)
+            pending.on_answer = partial(self._release, ticket, pending.on_answer)
+            self._add(pending)
 
-    def _release(self, ticket: Ticket[PendingCall], on_answer: OnAnswer | None, kind: int, value: Value) -> None:
+    def _release(self, ticket: Ticket[_Calls], on_answer: OnAnswer | None, kind: int, value: Value) -> None:
         self.room.release(ticket, len(value.places) if kind == ITEM else 1, time.monotonic())  # Only lists have items.
         if on_answer is not None:
             on_answer(kind, value)

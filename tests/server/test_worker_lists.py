@@ -18,6 +18,7 @@ from raftcluster.calls.conversation import PendingList
 from raftcluster.calls.protocol import LIST_ITEMS
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
+from raftcluster.internal.throttling.deadline_queue import MIN_IN_FLIGHT
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS
@@ -294,6 +295,15 @@ def test_unanswered_mails_of_a_list_count_toward_the_workers_limit(node, worker,
     node.resume()
     assert not any(each.degraded for each in result.result(PATIENT))
     assert worker.connection()._shared.pending == worker.connection()._shared.room.in_flight == 0
+
+
+@pytest.mark.slow
+def test_list_is_admitted_whole_although_the_limit_is_low(node, worker, in_thread):
+    worker.connection()._shared.room._limit = MIN_IN_FLIGHT  # As after an overload.
+    result = in_thread(asyncio.run, worker.greylist.acheck_many(mails(2 * LIST_ITEMS), deadline=PATIENT))
+    eventually(lambda: len(node.commands) == 2 * LIST_ITEMS)
+    node.resume()
+    assert not any(each.degraded for each in result.result(PATIENT))
 
 
 @pytest.mark.slow

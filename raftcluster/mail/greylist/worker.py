@@ -238,9 +238,9 @@ class WorkerGreylist(RemoteGreylist):
                 loop.call_soon_threadsafe(done.set)
 
         sheets = [AnswerSheet(part, on_done) for part, _ in parts]
-        for sheet, (_, columns) in zip(sheets, parts, strict=True):
-            on_answer = partial(self._call_back_list, sheet.put, connection, sheet.mails)
-            connection.send_list(self._outgoing_list(columns, deadline), on_answer)
+        calls = [self._outgoing_list(columns, deadline) for _, columns in parts]
+        callbacks = [partial(self._call_back_list, sheet.put, connection, sheet.mails) for sheet in sheets]
+        connection.send_lists(list(zip(calls, callbacks, strict=True)))
         verdicts = []
         for sheet in sheets:
             while not sheet.is_complete:
@@ -298,7 +298,7 @@ class WorkerGreylist(RemoteGreylist):
                 sheet.put(places, answers)
 
             outgoing = self._outgoing_list(_to_columns(sheet.mails), end - time.monotonic())
-            connection.send_list(outgoing, partial(self._call_back_list, on_answers, connection, sheet.mails))
+            connection.send_lists([(outgoing, partial(self._call_back_list, on_answers, connection, sheet.mails))])
 
         def finish(sheet: AnswerSheet) -> list[Verdict]:
             # An answer is missing only while the connection's thread is blocked, which counts the check later.
