@@ -19,13 +19,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.machine import REQUIRED, StateMachine
 
 FEATURE: Final = "raftcluster.migrations"
 """The feature that a node must support in order to run in a cluster that has ever had a migration."""
-PINS_FEATURE: Final = CORE_FEATURES.feature_of["engine rule pin"]
-"""The feature that a member reports along with the migration of a replicated class. See `consensus.pins`."""
 _NAME: Final = re.compile(r"raftcluster\.machine\.([a-z][a-z0-9_]{0,31})\.([0-9]{1,9}|removed)")
 
 

@@ -13,7 +13,7 @@ from raftcluster.codec import Value
 from raftcluster.config import limits
 from raftcluster.config.blobs import parts_of, read_blob
 from raftcluster.config.machine import NAME
-from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
 from raftcluster.internal.retries.request_ids import outside_once
@@ -26,17 +26,8 @@ UPLOAD_STALL_SECONDS: Final = 10.0
 """Time without progress after which an upload that has no deadline fails."""
 HURRY_SECONDS: Final = 30.0
 """An upload is no longer throttled once the caller's deadline is less than this many seconds away."""
-FULL_LINE_SIGHTINGS: Final = 3
-"""Number of congestion observations after which an upload over a low-latency link requests the pieces feature.
-
-One observation is not enough, because a brief pause of a host also looks like congestion.
-"""
-SIGHTING_SECONDS: Final = 2 * core_limits.PING_SECONDS
-"""Minimum time between two observations of congestion, so that they are not based on the same ping."""
 PIECES_FIELD: Final = "pieces"
-"""The field in a node's hello message that announces support for uploading a part in smaller pieces."""
-FEATURE_SECONDS: Final = 3.0
-"""How long an upload waits for the pieces feature to be enabled before it falls back to sending whole parts."""
+"""The field in a node's hello message that announces support for pieces. Only releases 0.6 to 0.9 read it."""
 _REUSE_SECONDS: Final = 2.0
 """Minimum remaining lifetime of an unreferenced upload for it to be reused. Otherwise the value is sent again."""
 
@@ -46,14 +37,10 @@ class Peers(NamedTuple):
 
     distance: Callable[[], float] = lambda: 0.0
     """Returns the current round-trip time in seconds to the farthest linked member that is not an observer."""
-    least_distance: Callable[[], float] = lambda: 0.0
-    """Like `distance`, but uses each link's minimum round trip, which queueing and host pauses do not inflate."""
     wait: Callable[[float], None] = lambda deadline: None
     """Waits for the members to catch up. See `TickHost.wait_for_lines`."""
     has_pieces: Callable[[], bool] = lambda: False
     """Returns whether the cluster has enabled uploading a part in pieces."""
-    request_pieces: Callable[[float], None] = lambda deadline: None
-    """Enables the pieces feature if all members are linked and support it. Raises as `Members.enable_feature` does."""
 
 
 class Upload:
@@ -65,10 +52,8 @@ class Upload:
         self._peers = peers
         self._end = end
         self._pace = UploadPace(limits.CONFIG_PART_BYTES)
-        # How often a long round trip was seen. A nearby but slow link has one only while it is congested.
-        self._congestion_count = 0
-        self._congested_at = -math.inf
-        self._has_requested_pieces = False
+        # Stays set once a long round trip was seen, because a nearby but slow link has one only while it is congested.
+        self._is_link_slow = False
 
     def replace_large(
         self, changes: Sequence[Sequence[Value]], packed: Mapping[int, bytes], taken: int
@@ -107,9 +92,9 @@ class Upload:
     def _send_part(self, digest: bytes, size: int, number: int, part: bytes) -> None:
         start = 0
         while start < len(part):
-            self._check_congestion()
-            is_throttled = self._congestion_count > 0 and self._end - time.monotonic() > HURRY_SECONDS
-            has_pieces = is_throttled and self._enable_pieces()
+            self._is_link_slow = self._is_link_slow or self._peers.distance() >= LAN_SECONDS
+            is_throttled = self._is_link_slow and self._end - time.monotonic() > HURRY_SECONDS
+            has_pieces = is_throttled and self._peers.has_pieces()
             stop = start + self._pace.size if has_pieces else len(part)
             piece = part[start:stop]
             began = time.monotonic()
@@ -122,24 +107,6 @@ class Upload:
             if has_pieces:
                 self._pace.on_step(len(piece), time.monotonic() - began)
             start = stop
-
-    def _check_congestion(self) -> None:
-        now = time.monotonic()
-        if now - self._congested_at >= SIGHTING_SECONDS and self._peers.distance() >= LAN_SECONDS:
-            self._congestion_count += 1
-            self._congested_at = now
-
-    def _enable_pieces(self) -> bool:
-        """Return whether parts can be sent in smaller pieces. If the link is clearly slow, request that feature first.
-
-        Enabling the feature rules out a downgrade, so it is requested only on firm evidence.
-        """
-        is_needed = self._congestion_count >= FULL_LINE_SIGHTINGS or self._peers.least_distance() >= LAN_SECONDS
-        if is_needed and not self._has_requested_pieces:
-            self._has_requested_pieces = True
-            with suppress(Rejected, Unavailable, OutcomeUnknown):  # A member did not respond in time.
-                self._peers.request_pieces(FEATURE_SECONDS)
-        return self._peers.has_pieces()
 
     def _propose(self, command: list[Value]) -> None:
         has_deadline = math.isfinite(self._end)

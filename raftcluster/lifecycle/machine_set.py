@@ -17,7 +17,6 @@ from typing import Any
 from raftcluster.codec import Value, unpack
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.consensus.applier import Applier
-from raftcluster.consensus.capabilities import has_methods
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import DataVersion, Rejected
 from raftcluster.extension import Extension
@@ -27,10 +26,10 @@ from raftcluster.internal.timing.time_jumps import Perishable
 from raftcluster.leases.machine import LeaseMachine
 from raftcluster.lifecycle.machine_watch import MachineWatch, WatchedMachine
 from raftcluster.machine import REQUIRED, StateMachine
-from raftcluster.membership.state.features import ON_REQUEST, lacking
+from raftcluster.membership.state.features import LIBRARY_PREFIX, lacking
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import FACTS, ClusterTables
-from raftcluster.migration import PINS_FEATURE, Migration, is_migration, schemas_after, targets
+from raftcluster.migration import Migration, is_migration, schemas_after, targets
 from raftcluster.notifications.machine import NotificationsMachine
 from raftcluster.storage.ports import check_table
 from raftcluster.storage.tables import LmdbTableStore
@@ -62,11 +61,6 @@ class MachineSet:
         self._given: list[StateMachine | Migration] = [*built_in, *embedders]
         self.gated_features = sorted({feature for each in built_in for feature in each.features.additions})
         """The features that the core and the extensions support."""
-        self.default_features = sorted({feature for each in built_in for feature in each.features.by_default})
-        """The features of the core and the extensions that are enabled by default, without `enable_feature`.
-
-        If a replicated class is being migrated to a new version, the list also has `PINS_FEATURE`.
-        """
         self.embedded = [each.name for each in embedders]
         """The names of the state machines that `watch` monitors.
 
@@ -76,8 +70,6 @@ class MachineSet:
         """The extensions whose data expires. They limit how far one host's clock may move cluster time ahead."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
-        if any(has_methods(each.old) and each.new is not None for each in self.migrations):
-            self.default_features.append(PINS_FEATURE)  # A replicated class has a next version.
         self._migration_features = [each.feature for each in self.migrations]
         self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
         """The latest version of each machine. It can also read the rows that the earlier version wrote."""
@@ -122,7 +114,7 @@ class MachineSet:
         in which case `Node.open` checks them later.
         """
         if embedders is None:
-            embedders = [name for name in enabled if not name.startswith(ON_REQUEST)]
+            embedders = [name for name in enabled if not name.startswith(LIBRARY_PREFIX)]
         return lacking(enabled, [*self.gated_features, *to_names(embedders)])
 
     def hello(self, enabled: Collection[str]) -> dict[str, Value]:

@@ -171,7 +171,10 @@ class Members:
     afeatures = twin(features)
 
     def enable_feature(self, name: str, *, deadline: float = FEATURE_TIMEOUT) -> None:
-        """Ask all members to support a feature, and wait until it is enabled (see `membership.state.features`).
+        """Wait until a feature is enabled, which it is as soon as all members have reported that they support it.
+
+        Members report their features when they start, so this only waits during an upgrade. See
+        `membership.state.features`.
 
         Args:
             name: The name of the feature.
@@ -179,8 +182,8 @@ class Members:
 
         Raises:
             Rejected: This node does not support the feature (code `feature-missing`).
-            TryAgain: Another member did not report it in time (also `feature-missing`). The request remains in effect,
-                and the feature is enabled as soon as the last member reports it.
+            TryAgain: Another member did not report it in time (also `feature-missing`). The feature is enabled as soon
+                as the last member reports it.
         """
         if name not in self._features:
             raise rejected("feature-missing", f"this version does not support the feature {name}", subject=name)
@@ -190,7 +193,7 @@ class Members:
             if me is None:
                 raise unfounded()
             known = view.reported.get(me.node_id, ())
-            # This node's own report is the request: the others report a feature once one member has.
+            # The reconciler may not have reported yet, and never does under a product name that the cluster lacks.
             if name not in known:
                 with outside_once():
                     propose(self._host, ["report", me.node_id, me.product, sorted([*known, name])])
@@ -213,7 +216,7 @@ class Members:
         if outdated := sorted(row.name for row in running if row.product != product):
             steps.append(f"upgrade {', '.join(outdated)} to this version")
         elif down:
-            text = f"every member must confirm the feature {name} before its first use; down: {', '.join(down)}"
+            text = f"every member must confirm the feature {name}; down: {', '.join(down)}"
         if down:
             steps.append(f"start {', '.join(down)}, or remove members that are gone for good")
         if steps:
@@ -346,7 +349,7 @@ class Members:
 
         Raises:
             Rejected: A name does not belong to a member (code `no-member`) or belongs to an observer (`observer`), or a
-                member is down or runs an older version when a preference is first set (`feature-missing`).
+                member runs a version without this method (`feature-missing`).
         """
         chosen = [self.get(name) for name in to_names(names)]
         for member in chosen:
@@ -359,7 +362,7 @@ class Members:
                 )
         node_ids = [member.node_id for member in chosen]
         if not node_ids and PREFERRED_LEADERS not in read(self._host).enabled:
-            return []  # There is nothing to undo, and enabling the feature would prevent a downgrade.
+            return []  # There is nothing to undo, so an older member is no reason to refuse.
         check_note(author, reason)
         self.enable_feature(PREFERRED_LEADERS)
         return list_(administer(self._host, ["prefer", node_ids], author, reason))
@@ -409,7 +412,7 @@ class Members:
         Raises:
             Rejected: A member already has this name (code `name-taken`), one of `addresses` is not an IP address
                 (`bad-address`), or there are firewall rules and neither `addresses` nor the name yields an address
-                (`no-address`). The first observer is refused while a member is down or runs an older version
+                (`no-address`). An observer is refused while a member runs a version without observers
                 (`feature-missing`).
         """
         sources = self._sources(plain_name(name), addresses)
@@ -436,7 +439,7 @@ class Members:
     def _check_invitation(self, name: str, ttl_s: float, author: str, reason: str) -> None:
         """Raise `Rejected` if the cluster would refuse the invitation's name, note or lifetime, or has too many tokens.
 
-        Callers check this first, so that they do not remove a member or enable a feature in vain.
+        Callers check this first, so that they do not remove a member in vain.
         """
         check_name(name)
         check_note(author, reason)
@@ -763,7 +766,7 @@ class Members:
         """Return True if `member`, which may have been removed, is to be replaced by an observer."""
         if member.role != "removed":
             return member.role == "observer" or read(self._host).demoting == member.node_id
-        if roles.FEATURE not in read(self._host).enabled:
+        if not self._host.query(MACHINE, lambda rows, _: ClusterTables(rows).has_had_observers()):
             return False
         role = member_history.role_before_removal(self.log(audit_trail.MAX_ENTRIES), member.name)
         if role is None:

@@ -10,7 +10,6 @@ from raftcluster.errors import DataVersion, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle.machine_watch import MachineWatch
 from raftcluster.membership.reconciliation.reconciler import Reconciler
-from raftcluster.membership.state.features import reportable
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.leader_view import LeaderView
@@ -35,7 +34,6 @@ class Readiness:
         machine_watch: MachineWatch,
         *,
         features: Sequence[str],
-        default_features: Sequence[str],
         sleep: Callable[[float], None],
     ) -> None:
         """Store the node's components. `sleep` must raise `Unavailable` as soon as the node starts closing."""
@@ -48,7 +46,6 @@ class Readiness:
         self._extensions = extensions
         self._machine_watch = machine_watch
         self._features = features
-        self._default_features = default_features
         self._sleep = sleep
 
     def wait(self, seconds: float) -> None:
@@ -79,7 +76,7 @@ class Readiness:
         view = self._runtime.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
         if view.facts is None:
             raise Unavailable("the cluster's genesis is not committed yet", subject=self._runtime.name)
-        self._wait_for_defaults(view)
+        self._wait_for_features(view)
         self._announce_objects(end)
         for extension in self._extensions:
             extension.wait_ready(_seconds_until(end))
@@ -95,12 +92,13 @@ class Readiness:
                 raise Unavailable("the node has stopped", subject=self._runtime.name)
             self._sleep(0.05)
 
-    def _wait_for_defaults(self, view: ClusterView) -> None:
-        """In a single-node cluster, wait up to `CALL_SECONDS` for the reconciler to enable the default features."""
+    def _wait_for_features(self, view: ClusterView) -> None:
+        """In a single-node cluster, wait up to `CALL_SECONDS` for the reconciler to enable the node's features.
+
+        A new cluster therefore has them before a second host joins, and no later outage can hold them up.
+        """
         end = time.monotonic() + limits.CALL_SECONDS
-        defaults = self._default_features
-        wanted = {*defaults} & {*reportable(view, self._features, defaults)}
-        while list(view.live()) == [self._runtime.id] and not wanted <= {*view.enabled}:
+        while list(view.live()) == [self._runtime.id] and not {*self._features} <= {*view.enabled}:
             if time.monotonic() >= end or "incompatible" in self._reconciler.troubles():
                 return
             self._sleep(0.005)

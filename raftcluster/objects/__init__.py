@@ -23,7 +23,7 @@ The package is built on `StateMachine`. To find your way around, follow one call
    `rows` stores them.
 
 A `batch` holds many calls of one command. `batch_sender` sends them in parts, each as one `batch_command`, and the
-node's `batch_gate` enables the cluster feature that batches require.
+node's `batch_gate` holds them until the cluster has enabled the feature that batches require.
 
 `succession` rejects a new version of a class that would lose data, using `type_changes` and `defaults`. `upkeep` does a
 node's background work. `watch` provides the iterators over changes, which read from a `change_cursor`, and `twins`

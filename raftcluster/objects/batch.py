@@ -76,15 +76,15 @@ class CallBatch(Generic[P, R]):
         self._sender.add(arguments, named)
 
     def call(self) -> list[R | Rejected]:
-        """Send the calls and wait for them. The first batch in a cluster enables the feature `raftcluster.batches`.
+        """Send the calls and wait for them.
 
         Returns:
             The outcome of each call, in order: either its result, or the `Rejected` that it would have raised as a
                 single call. A rejected call changes nothing, and its error is returned rather than raised.
 
         Raises:
-            Rejected: No call was applied, because the cluster rejects all of them. The code is `feature-missing` if the
-                feature cannot be enabled because a member runs release 0.2 or is down.
+            Rejected: No call was applied, because the cluster rejects all of them. The code is `feature-missing` if a
+                member has not confirmed the feature `raftcluster.batches`, which release 0.2 lacks.
             Unavailable: No call was applied.
             OutcomeUnknown: Some calls may have been applied. Call again to resume the batch where it stopped.
         """

@@ -1,4 +1,4 @@
-"""Gate that keeps batches out of the log until their feature is enabled, and enables it on first use."""
+"""Gate that keeps batches out of the log until their feature is enabled."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftcluster.objects.batch_command import FEATURE
 Submit = Callable[[Proposal], None]
 
 ATTEMPT_SECONDS: Final = 0.1
-"""Timeout of one attempt to enable the feature. It is short, so that held batches do not overrun their deadlines."""
+"""Timeout of one wait for the feature. It is short, so that held batches do not overrun their deadlines."""
 
 
 class EnableFeature(Protocol):
@@ -62,7 +62,7 @@ class BatchGate:
     # ---- on the gate's thread
 
     def _run(self) -> None:
-        """Keep trying to enable the feature until no batches are held."""
+        """Keep waiting for the feature until no batches are held."""
         is_holding = True
         while is_holding:
             try:
@@ -87,7 +87,7 @@ class BatchGate:
             return not self._is_open
 
     def _handle_failure(self, error: RaftclusterError) -> bool:
-        """Handle a failed attempt to enable the feature, and return whether any batches are still held.
+        """Handle a failed wait for the feature, and return whether any batches are still held.
 
         After `feature-missing`, a batch fails only if its deadline leaves no time for another attempt. After any other
         `error`, all held batches fail.
@@ -104,7 +104,7 @@ class BatchGate:
 
 
 def _for_caller(error: RaftclusterError) -> RaftclusterError:
-    """Return the error for a batch that was not sent because enabling the feature failed with `error`."""
+    """Return the error for a batch that was not sent because waiting for the feature failed with `error`."""
     if isinstance(error, Rejected):
         return error
     return Unavailable(f"{FEATURE} could not be enabled: {error.message}", subject=error.subject, remedy="try again")

@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 
 from raftcluster.assembly.node import Node
 from raftcluster.consensus.replica import Replica
-from raftcluster.membership.state.features import reportable
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.node.surroundings import Surroundings
@@ -83,7 +82,7 @@ class ControlledNode(Node):
         return self._has_reported(self.query("cluster", ClusterView.read))
 
     def _has_reported(self, view: ClusterView) -> bool:
-        return view.reported.get(self.id, []) == reportable(view, self._features, self._machines.default_features)
+        return view.reported.get(self.id, []) == self._features
 
 
 def _position(replica: Replica) -> Position:

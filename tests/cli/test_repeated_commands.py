@@ -17,7 +17,6 @@ from raftcluster.calls import protocol
 from raftcluster.membership import api
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.reporting.confirmation import confirm_join
-from raftcluster.membership.state.member_commands import RENAME_MEMBER
 from raftcluster.server.control_server import ControlServer
 from raftcluster.storage.directory import REMOVED, DataDirectory
 from raftcluster.testing import Cluster
@@ -133,7 +132,6 @@ def test_command_succeeds_if_an_identical_command_finishes_concurrently(
 ) -> None:
     cluster = form_cluster(1, observers=2)
     members, read, caller = cluster[0].members, api.read, threading.current_thread()
-    members.enable_feature(RENAME_MEMBER, deadline=SECONDS)
     cluster.stop(2)
     (cluster.path(2) / REMOVED).touch()  # Or the cluster's final check would wait for it to learn of its removal.
     stale = []

@@ -67,7 +67,6 @@ def test_renamed_member_keeps_its_settings(tmp_path: Path) -> None:
             with pytest.raises(Rejected) as caught:
                 first.members.rename("mx2", name)
             assert caught.value.code == code
-        first.members.enable_feature("raftcluster.rename-member", deadline=60)
         assert first.members.rename("MX2", "Mail2.", author="ann").node_id == before.id
         assert ("rename", "mx2 to mail2", "ann") in [(c.action, c.subject, c.author) for c in first.members.log()]
         eventually(lambda: "member-renamed" in first.directory.events.read_text())
@@ -96,7 +95,6 @@ def data(tmp_path: Path) -> Path:
 def test_node_names_are_case_insensitive(data: Path) -> None:
     with raftcluster.Service(data, policy="inet:127.0.0.1:0", arbiter=True, ready_seconds=60) as service:
         assert service.postfix_line is None
-        service.node.members.enable_feature("raftcluster.rename-member", deadline=60)
         for words in ("config set a/b 1 --node MX3", "members rename MX3 Vote", "status"):
             result = CliRunner().invoke(main, ["-C", str(data), *words.split()])
             assert result.exit_code == 0, result.output
@@ -112,8 +110,7 @@ def test_preferred_leader_can_be_set_and_cleared(data: Path) -> None:
         assert result.exit_code == exit_code, result.output
         return result.output
 
-    with raftcluster.Service(data, policy="inet:127.0.0.1:0", arbiter=True, ready_seconds=60) as service:
-        service.node.members.enable_feature("raftcluster.preferred-leaders", deadline=60)
+    with raftcluster.Service(data, policy="inet:127.0.0.1:0", arbiter=True, ready_seconds=60):
         assert "or --none" in command("members prefer", 2)
         assert "or --none" in command("members prefer mx3 --none", 2)
         assert "mx4 is not a member" in command("members prefer mx4", Rejected.exit_code)

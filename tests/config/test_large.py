@@ -67,7 +67,6 @@ def abandon_upload(node: Node, salt: int) -> bytes:
 
 def test_an_upload_does_not_wait_for_a_member_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(uploads, "LAN_SECONDS", 0.0)
-    monkeypatch.setattr(uploads, "FEATURE_SECONDS", 3600.0)
     with ThreadPoolExecutor() as pool, Cluster(tmp_path / "nodes", 3) as cluster:
         leader = cluster.leader()
         node = cluster.nodes[leader]

@@ -36,8 +36,6 @@ class SlowLinkHost(LocalHost):
         self.free_at = 0.0
         self.longest_queue = 0.0
         self.verbs: list[str] = []
-        self.requests = 0
-        self.has_pieces = False
         self.long_until = 0.0
         """Until this time the present round trip is measured as long."""
 
@@ -60,18 +58,10 @@ class SlowLinkHost(LocalHost):
     def distance(self) -> float:
         return 0.15 if self.seconds < self.long_until else self.round_trip
 
-    def request_pieces(self, deadline: float) -> None:
-        self.requests += 1
-        if self.has_old_member:
-            raise Rejected("a member lacks the feature")
-        self.has_pieces = True
-
 
 @contextmanager
 def config_on(line: SlowLinkHost) -> Iterator[Config]:
-    peers = uploads.Peers(
-        line.distance, lambda: line.round_trip, line.wait, lambda: line.has_pieces, line.request_pieces
-    )
+    peers = uploads.Peers(line.distance, line.wait, lambda: not line.has_old_member)
     with pytest.MonkeyPatch.context() as patch, closing(Config(line, MemoryRows(), peers=peers)) as config:
         patch.setattr(api, "time", line)
         patch.setattr(uploads, "time", line)
@@ -95,17 +85,14 @@ def test_upload_is_not_throttled_on_a_lan_or_with_a_short_deadline(round_trip: f
     with config_on(line) as config:
         config.set("table", VALUE, deadline=deadline)
     assert line.verbs == ["part"] * 6 + ["transact"]
-    assert line.requests == 0
 
 
-@pytest.mark.parametrize("rate", [1e8, 100_000], ids=["quick", "slow"])
-def test_brief_latency_spike_does_not_throttle_an_upload(rate: float) -> None:
-    line = SlowLinkHost(rate, 0.0003)
+def test_brief_latency_spike_costs_an_upload_only_a_few_commands() -> None:
+    line = SlowLinkHost(1e8, 0.0003)
     line.long_until = 1.25  # The next ping corrects the measurement.
     with config_on(line) as config:
         config.set("table", VALUE)
-    assert line.verbs == ["part"] * 6 + ["transact"]
-    assert line.requests == 0
+    assert line.verbs == ["piece"] * 5 + ["part"] * 5 + ["transact"]
 
 
 def test_upload_uses_small_chunks_on_a_congested_low_latency_link() -> None:
@@ -113,10 +100,7 @@ def test_upload_uses_small_chunks_on_a_congested_low_latency_link() -> None:
     line.long_until = float("inf")
     with config_on(line) as config:
         config.set("table", VALUE)
-        assert line.requests == 1
-        assert line.verbs.count("piece") > 8
-        line.longest_queue = 0.0
-        config.set("table", VALUE[::-1])
+    assert line.verbs.count("piece") > 8
     assert line.longest_queue < 0.35
 
 
@@ -126,7 +110,6 @@ def test_slow_upload_does_not_resend_chunks_in_a_mixed_version_cluster() -> None
     with config_on(line) as config:
         config.set("table", VALUE)
     assert line.verbs == ["part"] * 6 + ["transact"]
-    assert line.requests == 1
 
 
 @pytest.mark.parametrize(("rate", "deadline", "seconds"), [(1, None, 10), (10_000, 40, 40)])

@@ -91,10 +91,12 @@ def launch(node: Process, version: Path) -> None:
     node.do("add_own_names")
 
 
-def upgrade(node: Process) -> None:
+def upgrade(node: Process, features: list[str] | None = None) -> None:
+    """Restart the node with this checkout. If `features` is given, it supports only those."""
     node.stop()
     launch(node, ROOT)
-    node.do("hold_back_greylist_features")
+    if features is not None:
+        node.do("support_only", features)
     node.do("open")
 
 

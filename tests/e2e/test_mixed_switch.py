@@ -12,18 +12,20 @@ from typing import Any
 import pytest
 
 from raftcluster import Migration
-from raftcluster.migration import PINS_FEATURE
 from raftcluster.objects.snapshots import SNAPSHOT_ITERATION
 from raftcluster.testing import Cluster
-from tests.released import migrating_member
+from tests.released import migrating_member, replicated
 from tests.released.migrating_member import Sizes, Sizes2
 from tests.released.releases import environment
 from tests.support.children import Child
+from tests.support.features import enabled_features, older_version
 from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.program import FEATURES
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 MIGRATION = Migration(old=Sizes(), new=Sizes2())
+PINS = "raftcluster.pinned-commands"
 
 
 @pytest.fixture(scope="module")
@@ -50,11 +52,13 @@ def write(child: Child, key: str) -> str:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """A cluster whose node 2 is stopped, and is the last one without the migration."""
-    # Node 2 stands in for a host that was never upgraded, so it must not announce a rule that release 0.4 lacks.
+    # Node 2 stands in for a host that was never upgraded, so it must announce nothing that release 0.4 lacks.
     signatures = Sizes._definition.signatures
     as_released = {name: text for name, text in signatures.items() if name != SNAPSHOT_ITERATION}
     monkeypatch.setattr(Sizes._definition, "signatures", as_released)
-    with Cluster(3, Sizes, mail=False, replay=False) as cluster:
+    with older_version(*{*FEATURES} - {*replicated.features("0.4.0")}):
+        cluster = Cluster(3, Sizes, mail=False, replay=False)
+    with cluster:
         for number in (0, 1):
             cluster.stop(number)
             cluster.start(number, MIGRATION)
@@ -103,5 +107,5 @@ def test_schema_migration_keeps_mixed_version_replicas_consistent(
         assert write(node, "late") == "not-enabled"
         eventually(lambda: len(cluster[0].mesh.links()) == 2)
         cluster[0].verify().check()
-        assert PINS_FEATURE not in [feature.name for feature in cluster[0].members.features() if feature.enabled]
+        assert PINS not in enabled_features(cluster[0])
     cluster.start(2, MIGRATION)

@@ -29,7 +29,7 @@ from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2, SIN
 from tests.support.checkout import ROOT
 from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually
-from tests.support.program import BY_DEFAULT, FEATURE_OF
+from tests.support.program import FEATURE_OF, FEATURES
 from tests.support.smtp_server import SmtpServer
 
 PREMATURE = {
@@ -156,6 +156,8 @@ def test_cluster_survives_a_rolling_upgrade_from_a_past_release(
     # Each version joins through the other one.
     mx2.join(mx1, ROOT, voters=2)
     mx3.join(mx2, released, voters=3)
+    # The released nodes follow the new one, and report all that they support without any call that needs it.
+    eventually(lambda: {*mx2.do("enabled")} == {*features}, SECONDS, "the release's features")
     use(nodes, features)
     assert_refused(mx2, "mx1, mx3", features)
 
@@ -176,9 +178,9 @@ def test_cluster_survives_a_rolling_upgrade_from_a_past_release(
 
     assert set().union(*(node.snapshot_senders() for node in nodes)) == {released, ROOT}
 
-    # The last upgrade enables the feature; the others run on.
+    # The last upgrade enables the other features; the others run on.
     mx3.restart(ROOT, leader=mx1)
-    wanted = {ANY_DELAY, *BY_DEFAULT}
+    wanted = set(FEATURES)
     eventually(lambda: all(wanted <= {*node.do("enabled")} for node in nodes), SECONDS, "the features are enabled")
     use(nodes, features)
     if held_by_the_release:
@@ -188,6 +190,25 @@ def test_cluster_survives_a_rolling_upgrade_from_a_past_release(
     assert [node.do("counted") for node in nodes] == [len(verdicts)] * 3
     mx1.do("call", "greylist.configure", {"delay": 5})
     mx2.do("verify")
+
+
+@with_each(RELEASES)
+def test_release_joins_a_new_cluster_only_if_it_has_all_features(
+    release: str, nodes: list[Process], installed: Callable[[str], Path]
+) -> None:
+    mx1, mx2, _ = nodes
+    mx1.launch(ROOT)
+    mx1.do("init")
+    mx1.do("open")
+    assert {*mx1.do("enabled")} == {*FEATURES}
+    if {*FEATURES} <= {*replicated.features(release)}:
+        mx2.join(mx1, installed(release), voters=2)
+        mx2.do("use_features", next(MARKS), FEATURES)
+        mx1.do("verify")
+    else:
+        mx2.launch(installed(release))
+        _, message, _ = mx2.ask("join", mx1.port, mx1.do("call", "members.invite", mx2.name))["error"]
+        assert "which this node's program does not know" in message
 
 
 @with_each(SINCE_0_2)

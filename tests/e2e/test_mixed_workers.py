@@ -15,7 +15,7 @@ from tests.released.releases import environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Downgradable, Served, ServedCluster
+from tests.support.served import SECONDS, Downgradable, ServedCluster
 
 
 class DowngradableWithWorkers(Downgradable, WithWorkers):
@@ -28,14 +28,17 @@ def released(installed: Callable[[str], Path]) -> Path:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Served]:
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Downgradable]:
+    monkeypatch.setattr(Downgradable, "release", "0.4.0")
     with ServedCluster(tmp_path, 1, DowngradableWithWorkers) as cluster:
         yield cluster.nodes[0]
 
 
-def restart(node: Served, code: Path, release: str = "0.4.0") -> None:
+def restart(node: Downgradable, code: Path, release: str = "0.4.0") -> None:
     node.stop()
     node.code = code
+    if code != ROOT:
+        node.release = release  # It may enable features of its own, which the next upgrade must support.
     node.start()
     product = f"raftcluster/{raftcluster.__version__ if code == ROOT else release}"
     eventually(lambda: node.client.status()["members"][0]["product"] == product, SECONDS, f"the node is {product}")
@@ -43,7 +46,7 @@ def restart(node: Served, code: Path, release: str = "0.4.0") -> None:
 
 @pytest.mark.parametrize("release", ["0.4.0", "0.6.0"])
 def test_workers_survive_a_node_downgrade_and_upgrade(
-    node: Served, installed: Callable[[str], Path], release: str, tmp_path: Path
+    node: Downgradable, installed: Callable[[str], Path], release: str, tmp_path: Path
 ) -> None:
     released = installed(release)
     command = [sys.executable, str(PROGRAMS / "every_way.py"), str(socket_of(node)), node.client.path]
@@ -67,7 +70,9 @@ def test_workers_survive_a_node_downgrade_and_upgrade(
 
 
 @pytest.mark.nightly
-def test_multithreaded_client_respects_the_connection_limit_of_an_older_release(node: Served, released: Path) -> None:
+def test_multithreaded_client_respects_the_connection_limit_of_an_older_release(
+    node: Downgradable, released: Path
+) -> None:
     """A node of release 0.4 takes only 128 connections."""
     restart(node, released)
     with (

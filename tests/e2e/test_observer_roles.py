@@ -9,7 +9,6 @@ import pytest
 import raftcluster
 from raftcluster import Node, backup
 from raftcluster.errors import Rejected
-from raftcluster.membership.changes import roles
 from tests.support import commands
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually, free_ports
@@ -20,7 +19,6 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 def test_voter_demoted_while_down_rejoins_as_an_observer(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first, second, _ = cluster.nodes.values()
-        first.members.enable_feature(roles.FEATURE, deadline=SECONDS)
         cluster.stop(2)
         eventually(lambda: len(first.mesh.links()) == 1, SECONDS, "the link is down")
         with pytest.raises(Rejected, match="down: mx2") as refused:

@@ -18,7 +18,6 @@ from raftcluster.membership.state.features import (
     checked,
     lacking,
     listed,
-    reportable,
 )
 from tests.membership.cluster_states import SINGLE_LEADER, complete_generation, joiner, three_voters, voter_and_learner
 from tests.support.cluster_log import Log
@@ -114,17 +113,10 @@ def test_node_reports_its_version_only_when_it_changes() -> None:
     )
 
 
-def test_node_advertises_a_built_in_feature_only_once_it_is_requested() -> None:
-    log = three_voters()
+def test_node_reports_the_features_of_the_library_like_those_of_its_application() -> None:
     supported = ["product.next", "raftcluster.next"]
-    assert reportable(log.view, supported) == ["product.next"]
-    report_features(log, "n1", "raftcluster.next")
-    assert reportable(log.view, supported) == supported
-    for node in ("n1", "n2", "n3"):
-        report_features(log, node, "raftcluster.next")
-    for node in ("n1", "n2", "n3"):
-        report_features(log, node)
-    assert reportable(log.view, supported) == supported, "it is enabled for good"
+    mine = replace(SINGLE_LEADER, product="mta/1.3", features=supported)
+    assert Propose(["report", "n1", "mta/1.3", supported]) in decide(three_voters().view, mine)
 
 
 def test_application_that_lacks_an_enabled_feature_is_rejected() -> None:
@@ -136,13 +128,3 @@ def test_application_that_lacks_an_enabled_feature_is_rejected() -> None:
     assert checked(["b", "a", "b"]) == ["a", "b"]
     with pytest.raises(Rejected, match="lower case"):
         checked("ab")
-
-
-def test_migration_feature_is_advertised_only_during_a_migration() -> None:
-    log = three_voters()
-    supported = ["raftcluster.machine.sizes.2", "raftcluster.pinned-commands"]
-    migration, pins = supported
-    assert reportable(log.view, supported, [pins]) == supported
-    assert reportable(replace(log.view, enabled=[migration]), supported, [pins]) == [migration]
-    report_features(log, "n1", *supported)
-    assert reportable(log.view, [pins]) == []

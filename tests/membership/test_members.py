@@ -253,3 +253,21 @@ def _try_increment(node: Node) -> int:
         return int(node.propose("counter", "a"))
     except RaftclusterError:
         return 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_had_observers", [False, True])
+def test_removed_member_of_unknown_role_is_replaced_only_if_it_cannot_have_been_an_observer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_had_observers: bool
+) -> None:
+    with Cluster(tmp_path, 2) as cluster:
+        members = cluster.nodes[0].members
+        members.remove("mx1", wait_s=SECONDS)
+        monkeypatch.setattr(members, "log", lambda limit: [])  # The audit trail no longer reaches back to its join.
+        if has_had_observers:
+            members.invite("web1", observer=True)
+            with pytest.raises(Rejected, match="its former role is no longer known"):
+                members.replace("mx1", "mx2", wait_s=SECONDS)
+        else:
+            token = members.replace("mx1", "mx2", wait_s=SECONDS)
+            assert token.id in {each.token_id for each in cluster.nodes[0].tokens.list()}

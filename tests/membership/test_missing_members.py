@@ -23,6 +23,7 @@ from raftcluster.membership.trust import generations
 from raftcluster.node import voters
 from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import SECONDS, Cluster
+from tests.support.features import older_version
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -31,17 +32,21 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # `apply` reads this constant. If it changed while the nodes run, a slow follower would diverge from its leader.
     monkeypatch.setattr(generations, "COLLECT_TIMEOUT_MS", 1_000)
-    with Cluster(tmp_path, 3) as cluster:
-        node = cluster.nodes[cluster.leader()]
-        number = (cluster.leader() + 1) % 3
-        dead = f"mx{number}"
+    with older_version(RENAME_MEMBER):
+        cluster = Cluster(tmp_path, 3)
+    with cluster:
+        number, dead = 2, "mx2"
+        for upgraded in (0, 1):
+            cluster.stop(upgraded)
+            cluster.start(upgraded)
         cluster.stop(number)
+        node = cluster.nodes[cluster.leader()]
         eventually(lambda: len(node.mesh.links()) == 1, SECONDS)
         monkeypatch.setitem(Members.enable_feature.__kwdefaults__, "deadline", FEATURE_TIMEOUT)
         with pytest.raises(TryAgain):
             node.members.enable_feature(RENAME_MEMBER, deadline=0)
         eventually(lambda: [dead] in [feature.missing for feature in node.members.features()], SECONDS)
-        with pytest.raises(TryAgain, match=f"before its first use; down: {dead}") as caught:
+        with pytest.raises(TryAgain, match=f"confirm the feature {RENAME_MEMBER}; down: {dead}") as caught:
             node.members.rename(node.name, "other")
         assert caught.value.code == "feature-missing"
         assert "upgrade" not in str(caught.value)

@@ -11,7 +11,6 @@ import raftcluster
 from raftcluster import Node
 from raftcluster.errors import Unavailable
 from raftcluster.internal.host import PRODUCT
-from raftcluster.membership.state.product import FEATURE
 from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
@@ -52,8 +51,6 @@ def test_product_can_be_renamed_with_a_rolling_restart(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         down = next(number for number in cluster.nodes if number != cluster.leader())
         up = [number for number in cluster.nodes if number != down]
-        cluster.nodes[up[0]].members.enable_feature(FEATURE)
-        eventually(cluster.settled, SECONDS, "all have the feature")
         cluster.stop(down)
         cluster.nodes[up[0]].members.rename_product(NEW, reason="sold")
         cluster.start(down, product=NEW)  # it has missed the command

@@ -7,8 +7,6 @@ from pathlib import Path
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.membership.changes import roles
-from raftcluster.membership.state.preference import FEATURE
 from raftcluster.node.leader_wishes import HOLD_SECONDS, read_wishes
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
@@ -32,9 +30,8 @@ def test_leadership_moves_to_the_preferred_host(tmp_path: Path, monkeypatch: pyt
         assert node.members.prefer([]) == []
         with pytest.raises(Rejected, match="nobody is not a member"):
             node.members.prefer([preferred.name, "nobody"])
-        assert FEATURE not in [each.name for each in node.members.features() if each.enabled]
+        assert node.members.preferred() == []
 
-        node.members.enable_feature(FEATURE, deadline=SECONDS)
         assert node.members.prefer([preferred.name, preferred.id], author="ann", reason="fast") == [preferred.name]
         change = node.members.log(1)[0]
         assert (change.action, change.subject, change.author) == ("prefer", preferred.name, "ann")
@@ -53,7 +50,6 @@ def test_leadership_moves_to_the_preferred_host(tmp_path: Path, monkeypatch: pyt
         assert node.members.prefer([]) == []
         assert node.members.preferred() == []
 
-        node.members.enable_feature(roles.FEATURE, deadline=SECONDS)
         node.members.set_role(other.name, "observer", deadline=SECONDS)
         with pytest.raises(Rejected, match="is an observer, and cannot lead"):
             node.members.prefer([other.name])

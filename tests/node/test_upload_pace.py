@@ -9,15 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from raftcluster import Node
 from raftcluster.config import uploads
-from raftcluster.config.machine import PIECES_FEATURE
 from raftcluster.internal import limits
 from raftcluster.mail.greylist.lists import api as lists_api
-from raftcluster.membership.changes import roles
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 from tests.support.steady_leader import steady_leader
@@ -31,7 +30,6 @@ FOREVER = 3600.0
 def cluster(real_nodes: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three voters and an observer, which is node 3."""
     with Cluster(tmp_path_factory.mktemp("pace"), 4) as cluster:
-        cluster[0].members.enable_feature(roles.FEATURE)
         cluster[0].members.set_role(cluster[3].name, "observer", deadline=SECONDS)
         eventually(cluster.settled, SECONDS)
         yield cluster
@@ -105,63 +103,46 @@ def load_list(node: Node, folder: Path) -> None:
     assert [file["entries"] for file in node.greylist.lists.files()] == [1000]
 
 
-def record_feature_requests(monkeypatch: pytest.MonkeyPatch, node: Node) -> list[str]:
-    """Return a list that receives the features that `node` requests from now on."""
-    requested: list[str] = []
-    enable_feature = node.members.enable_feature
+def record_verbs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Return a list that receives the verbs of the commands that uploads send from now on."""
+    verbs: list[str] = []
+    propose = uploads.Upload._propose
 
-    def request(name: str, **options: float) -> None:
-        requested.append(name)
-        enable_feature(name, **options)
+    def record(upload: uploads.Upload, command: list[Any]) -> None:
+        verbs.append(command[0])
+        propose(upload, command)
 
-    monkeypatch.setattr(node.members, "enable_feature", request)
-    return requested
+    monkeypatch.setattr(uploads.Upload, "_propose", record)
+    return verbs
 
 
 def test_uploads_and_imports_do_not_wait_for_a_distant_observer(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     leader, _ = leader_and_follower(cluster)
-    load_list(leader, tmp_path)  # The first import enables a feature, which all members must confirm.
     add_latency(monkeypatch, leader, cluster[3])
-    requested = record_feature_requests(monkeypatch, leader)
+    alter_links(monkeypatch, leader, *(cluster[number] for number in range(3)), line_round_trip=0.0)
+    verbs = record_verbs(monkeypatch)
     with frozen(cluster[3]):
         upload(leader)
         load_list(leader, tmp_path)
         leader._runtime.wait_for_peers(FOREVER)
-    assert PIECES_FEATURE not in requested
+    assert set(verbs) == {"part"}
 
 
 def test_peer_latency_is_readable_while_the_node_is_stalled(cluster: Cluster) -> None:
     observer = cluster[3]
     peers = observer.config._peers
     with frozen(observer):
-        assert min(peers.distance(), peers.least_distance()) >= 0
+        assert peers.distance() >= 0
 
 
-@pytest.mark.parametrize("cause", ["pause", "earlier release"])
-def test_chunk_size_is_not_reduced_for_latency_spikes_or_older_peers(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str
-) -> None:
-    leader, follower = leader_and_follower(cluster)
-    if cause == "pause":
-        alter_links(monkeypatch, leader, follower, line_round_trip=0.15)
-    else:
-        add_latency(monkeypatch, leader, follower)
-        alter_links(monkeypatch, leader, follower, hello={"product": leader.mesh.links()[follower.id].hello["product"]})
-    requested = record_feature_requests(monkeypatch, leader)
-    upload(leader)
-    assert requested == []
-
-
-def test_upload_from_a_distant_observer_requests_small_chunks(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_upload_from_a_distant_observer_uses_small_chunks(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     observer = cluster[3]
     add_latency(monkeypatch, observer, cluster[0], cluster[1], cluster[2])
-    requested = record_feature_requests(monkeypatch, observer)
+    verbs = record_verbs(monkeypatch)
     upload(observer)
-    assert requested == [PIECES_FEATURE]
+    assert "piece" in verbs
 
 
 @pytest.mark.parametrize("is_distant", [False, True])
@@ -169,9 +150,7 @@ def test_uploads_and_imports_do_not_wait_for_a_frozen_follower(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_distant: bool
 ) -> None:
     leader, follower = leader_and_follower(cluster)
-    load_list(leader, tmp_path)
     if is_distant:
-        leader.members.enable_feature(PIECES_FEATURE)
         add_latency(monkeypatch, leader, follower)
     with frozen(follower):
         upload(leader)

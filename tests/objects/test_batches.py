@@ -12,7 +12,6 @@ import pytest
 from raftcluster import Migration, OutcomeUnknown, Rejected, Unavailable, once
 from raftcluster.codec import pack
 from raftcluster.internal import limits
-from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.objects import (
     Counter,
     Dict,
@@ -28,6 +27,7 @@ from raftcluster.objects import (
 from raftcluster.objects.batch_command import COMMAND_CALLS, FEATURE, batch_command
 from raftcluster.testing import Cluster, ReplicasDiffer
 from tests.objects.hosts import handle
+from tests.support.features import older_version
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -284,7 +284,6 @@ def test_batch_stops_at_the_first_malformed_entry(group):
 @pytest.mark.slow
 def test_batch_can_be_sent_synchronously_or_asynchronously():
     with Cluster(3, Bank) as cluster:
-        assert FEATURE not in [each.name for each in cluster[0].members.features()]
         follower = (cluster.leader() + 1) % 3
         ways = (lambda batch: batch.call(), lambda batch: asyncio.run(batch.acall()), submitted)
         with Bank(cluster[0], deadline=PATIENT).balances.watch(prefix="watched") as changes:
@@ -358,12 +357,13 @@ def test_batched_calls_return_the_same_errors_as_individual_calls():
 
 @pytest.mark.nightly
 @pytest.mark.slow
-def test_batches_are_not_applied_until_all_members_support_batching(monkeypatch):
-    with Cluster(3, Visits) as cluster:
-        cluster.stop(2)
-        with monkeypatch.context() as patch:
-            patch.delitem(CORE_FEATURES.additions, FEATURE)
-            cluster.start(2)
+def test_batches_are_not_applied_until_all_members_support_batching():
+    with older_version(FEATURE):
+        cluster = Cluster(3, Visits)
+    with cluster:
+        for number in (0, 1):
+            cluster.stop(number)
+            cluster.start(number)
         visits = Visits(cluster[0], deadline=PATIENT)
         assert visits.add() == 1
         waiting = SimpleQueue()

@@ -10,7 +10,6 @@ import pytest
 
 from raftcluster import Migration, OutcomeUnknown, Rejected, Unavailable, once
 from raftcluster.internal import limits
-from raftcluster.migration import PINS_FEATURE
 from raftcluster.objects import Counter, Dict, Queue
 from raftcluster.testing import Cluster
 from tests.support.helpers import PATIENCE_SECONDS, eventually
@@ -67,7 +66,6 @@ def upgrade(cluster, number):
 def cluster():
     """A cluster that switches when node 2 is upgraded."""
     with Cluster(3, *OLD, mail=False, replay=False) as cluster:
-        cluster[0].members.enable_feature("raftcluster.batches")
         upgrade(cluster, 0)
         upgrade(cluster, 1)
         yield cluster
@@ -169,9 +167,3 @@ def test_largest_allowed_batch_is_applied_in_order(cluster):
     for places in (None, [None], [[0, 9, ["put", {"item": 1}]]], [[7, 9, None]]):
         with pytest.raises(Rejected, match="malformed command"):
             cluster[0].propose("jobs", [".pin", places])
-
-
-def test_adding_a_state_machine_does_not_enable_version_pinning():
-    with Cluster(1, Sizes2, Migration(new=Visits()), mail=False, replay=False) as cluster:
-        Sizes2(cluster[0]).set("a", 1)
-        assert PINS_FEATURE not in [feature.name for feature in cluster[0].members.features()]

@@ -278,11 +278,11 @@ class Member:
     def products(self) -> list[str]:
         return [each["product"] for each in sorted(self.node.status()["members"], key=itemgetter("name"))]
 
-    def hold_back_greylist_features(self) -> None:
-        """Enable none of them by default, so that they do not keep a release from starting. Call it before `open`."""
-        from raftcluster.mail.greylist.machine.features import FEATURES
+    def support_only(self, features: list[str]) -> None:
+        """Support no other features, so that none keeps a release from starting. Call it before `open`."""
+        from raftcluster.lifecycle.machine_set import MachineSet
 
-        FEATURES.by_default.clear()
+        MachineSet.supported_features = lambda *_: features
 
     def enabled(self) -> list[str]:
         return [each.name for each in self.node.members.features() if each.enabled]

@@ -48,7 +48,7 @@ from tests.long.fuzz.commands import Node
 from tests.released.releases import NEWEST, file_in_force, having
 from tests.released.replay import FIRST_INDEX, Recording, load, traced
 from tests.support import checkout
-from tests.support.program import ADDITIONS, BY_DEFAULT, FEATURE_OF, all_machines
+from tests.support.program import ADDITIONS, FEATURE_OF, all_machines
 
 BRANCHES = Path(__file__).with_name("branches.json")
 MODULES = (
@@ -129,7 +129,7 @@ def names() -> dict[str, str]:
     for verb, (_, kinds) in cluster.COMMANDS.items():
         found[f"cluster command {verb}"] = " ".join(kind.__name__ for kind in kinds)
     for feature, additions in ADDITIONS.items():
-        found[f"feature {feature}"] = ", ".join(sorted(additions) + ["by default"] * (feature in BY_DEFAULT))
+        found[f"feature {feature}"] = ", ".join(sorted(additions))
     add("cluster fact", map(bytes.decode, cluster._FACTS))
     for name, kind in get_type_hints(Settings).items():
         found[f"greylist setting {name}"] = repr(getattr(Settings(), name))
@@ -353,7 +353,9 @@ def _constants(function: ast.AST, module: ModuleType, place: str) -> Iterator[tu
 
 
 def read(release: str) -> Inventory:
-    return Inventory(**json.loads(file_in_force(release, "replicated.json").read_text()))
+    # Releases before 1.0 also noted which features a node reports unasked. Nodes need not agree on that.
+    text = file_in_force(release, "replicated.json").read_text().replace(', by default"', '"')
+    return Inventory(**json.loads(text))
 
 
 def write(file: Path, content: dict[str, Any]) -> None:

@@ -18,7 +18,7 @@ import pytest
 from raftcluster.codec import pack, unpack
 from raftcluster.consensus import messages, operations
 from raftcluster.membership.state.audit_trail import ATTRIBUTED, attributed
-from raftcluster.membership.state.features import ON_REQUEST, checked
+from raftcluster.membership.state.features import LIBRARY_PREFIX, checked
 from tests.long.fuzz.surfaces.cluster import GENESIS
 from tests.released import objects, replicated
 from tests.released.object_logs import with_objects
@@ -109,7 +109,7 @@ def test_state_machine_behavior_has_no_undeclared_changes() -> None:
 @pytest.mark.slow
 def test_feature_declarations_contain_no_unknown_names() -> None:
     assert checked(FEATURES) == sorted(ADDITIONS)
-    assert all(name.startswith(ON_REQUEST) for name in ADDITIONS)
+    assert all(name.startswith(LIBRARY_PREFIX) for name in ADDITIONS)
     assert sum(map(len, ADDITIONS.values())) == len(FEATURE_OF), "an addition has one feature"
     declared = {*FEATURE_OF, *(f"message {kind}" for kind in messages.ADDED)}
     assert {name for name in declared if " rule " not in name} - replicated.names().keys() == set()

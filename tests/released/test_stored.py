@@ -21,9 +21,9 @@ from raftcluster.mail.greylist.machine.settings import ANY_DELAY
 from tests.released.archives import state_at_its_time, unpack
 from tests.released.releases import having
 from tests.released.stored import MAIL, POOL, PRODUCT, Counter, Tally, read
-from tests.support.features import requested_features
+from tests.support.features import enabled_features, older_version
 from tests.support.helpers import eventually, free_ports
-from tests.support.program import BY_DEFAULT
+from tests.support.program import FEATURES
 
 SECONDS = 60.0
 LOGS = {"members, log", "audit", "mail log", "mail log, SPF", "events"}
@@ -69,8 +69,8 @@ def opened(path: Path, machines: list[Counter]) -> Node:
 
 
 def missing(expected: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
-    """What was stored and is not found as it was; a log may have more, and later default features are enabled."""
-    later = {*BY_DEFAULT} - {*expected.get("features", ())}
+    """What was stored and is not found as it was; a log may have more, and the library's other features are enabled."""
+    later = {*FEATURES} - {*expected.get("features", ())}
     found = found | {"features": [name for name in found["features"] if name not in later]}
     logs = {name: [row for row in expected[name] if row not in found[name]] for name in LOGS & expected.keys()}
     return {name: rows for name, rows in logs.items() if rows} | {
@@ -120,10 +120,12 @@ def test_data_directory_from_a_past_release_opens_with_all_data(
 def test_short_greylist_delay_is_still_allowed_after_an_upgrade(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:
-    with opened(stored / "data", machines) as node:
+    """It needs no feature that the release had not enabled, so it also works beside a member of that release."""
+    unused = {*FEATURES} - {*expected.get("features", ())}
+    with older_version(*unused), opened(stored / "data", machines) as node:
         assert node.greylist.settings().lab
         node.greylist.configure({"delay": 1})
-        assert {each.name for each in requested_features(node)} <= {*expected.get("features", ())}, "none is needed"
+        assert node.greylist.settings().delay == 1
 
 
 def test_short_greylist_delay_can_be_set_after_an_upgrade(release: str, tmp_path: Path) -> None:
@@ -131,7 +133,7 @@ def test_short_greylist_delay_can_be_set_after_an_upgrade(release: str, tmp_path
         assert not node.greylist.settings().lab
         assert [each["deferred"] for each in node.greylist.stats()["nodes"].values()] == [1], "a check was made"
         node.greylist.configure({"delay": 1})
-        assert [(each.name, each.enabled) for each in requested_features(node)] == [(ANY_DELAY, True)]
+        assert ANY_DELAY in enabled_features(node)
         assert node.greylist.settings().delay == 1
 
 

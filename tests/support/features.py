@@ -1,12 +1,35 @@
-"""The features of a cluster that a test has asked for."""
+"""The features that a test has declared, and nodes that lack some of the library's."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
 from raftcluster import Node
 from raftcluster.membership.state.features import Feature
-from tests.support.program import BY_DEFAULT
+from tests.support.program import FEATURE_TABLES, FEATURES
 
 
-def requested_features(node: Node) -> list[Feature]:
-    """Return the cluster's features, except those that are enabled by default."""
-    return [each for each in node.members.features() if each.name not in BY_DEFAULT]
+def own_features(node: Node) -> list[Feature]:
+    """Return the cluster's features, except the library's."""
+    return [each for each in node.members.features() if each.name not in FEATURES]
+
+
+def enabled_features(node: Node) -> set[str]:
+    return {each.name for each in node.members.features() if each.enabled}
+
+
+@contextmanager
+def older_version(*lacking: str) -> Iterator[None]:
+    """Let the nodes that join or start in this block lack these features of the library.
+
+    A founder enables all that it supports, so a cluster can only have such a member if it was founded in this block.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        for table in FEATURE_TABLES:
+            patch.setattr(
+                table, "additions", {name: its for name, its in table.additions.items() if name not in lacking}
+            )
+        yield

@@ -17,7 +17,6 @@ FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_
 ADDITIONS = {feature: additions for table in FEATURE_TABLES for feature, additions in table.additions.items()}
 FEATURE_OF = {addition: feature for table in FEATURE_TABLES for addition, feature in table.feature_of.items()}
 FEATURES = tuple(ADDITIONS)
-BY_DEFAULT = tuple(feature for table in FEATURE_TABLES for feature in table.by_default)
 AUDIT_TRAILS = [*CORE_TRAILS, *(trail for extension in load_mail() for trail in extension.audit_trails)]
 EVENT_KINDS = CATALOGUE | {kind.name: kind for extension in load_mail() for kind in extension.event_kinds}
 CALLS = {call.name: call for table in (*CORE_TABLES, *(extension.calls for extension in load_mail())) for call in table}

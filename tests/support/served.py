@@ -164,15 +164,18 @@ class LongDeadlineServed(Served):
 
 
 class Downgradable(Served):
-    """A node that asks for no new feature. So a release can take its place, as in the middle of an upgrade."""
+    """A node that supports only the features of `release`, which can take its place as in the middle of an upgrade."""
+
+    release = "0.2.0"
 
     def command(self) -> list[str]:
         words = super().command()
         if self.code == ROOT:
+            from tests.released import replicated  # It is slow to import, and few tests need it.
+
             hold_back = (
-                "from raftcluster.mail.greylist.machine.features import FEATURES; "
-                "FEATURES.by_default.remove('raftcluster.greylist-paced-expiry'); "
-                "FEATURES.by_default.remove('raftcluster.greylist-training')"
+                "from raftcluster.lifecycle.machine_set import MachineSet; "
+                f"MachineSet.supported_features = lambda *_: {replicated.features(self.release)}"
             )
             words[3] = words[3].replace("; runpy.", f"; {hold_back}; runpy.")
         return words

@@ -141,7 +141,6 @@ def test_rolling_upgrade_under_load_preserves_every_acknowledged_value(seed: int
     classes = ClassScenario(random)
     settings = SettingsScenario(random)
     with Cluster(HOSTS, *classes.machines(1), mail=False, replay=False) as cluster:
-        cluster[0].members.enable_feature("raftcluster.batches")  # A first batch would wait for a host that is down.
         upgrade_under_load(cluster, classes, settings, random)
         settings.finish(list(cluster))
         cluster.stop(0)

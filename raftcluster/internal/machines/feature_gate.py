@@ -30,8 +30,7 @@ class FeatureTable:
         Args:
             additions: The additions of each feature. An addition is written as its category, a space and its name, such
                 as `jobs command pause` for the command `pause` of the state machine `jobs`.
-            by_default: The library's own features that are enabled automatically as soon as all members support them.
-                An application's features are always enabled automatically.
+            by_default: Has no effect, because every feature is enabled as soon as all members support it.
         """
         self.additions = additions
         self.by_default = by_default
@@ -66,7 +65,6 @@ CORE_FEATURES: Final = FeatureTable(
         "raftcluster.rename-member": ["cluster command name"],
         "raftcluster.rename-product": ["cluster command product", "cluster fact former-product"],
     },
-    by_default=["raftcluster.id-per-command"],
 )
 """The features of the engine and of the membership state machine."""
 

@@ -48,7 +48,7 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.creation import first_generation
 from raftcluster.membership.joining.node_record import cluster_fields, own_fields
 from raftcluster.membership.state.audit_trail import attributed
-from raftcluster.membership.state.features import ASSUMED, ON_REQUEST
+from raftcluster.membership.state.features import ASSUMED, LIBRARY_PREFIX
 from raftcluster.membership.state.records import product_name
 from raftcluster.membership.state.tables import check_address, check_name
 from raftcluster.membership.teardown.tombstone import supersede_archive
@@ -197,7 +197,7 @@ def restore(
             **cluster_fields(facts, node_id, advertise),
             "restored_from": {"cluster_id": summary.cluster_id, "index": summary.index, "sha256": summary.sha256},
         }
-        if features is None and (unnamed := [each for each in summary.features if not each.startswith(ON_REQUEST)]):
+        if features is None and (unnamed := [each for each in summary.features if not each.startswith(LIBRARY_PREFIX)]):
             about[ASSUMED] = unnamed
         supersede_archive(directory.path)
         directory.write_node(about)

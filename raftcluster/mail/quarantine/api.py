@@ -407,8 +407,6 @@ class Quarantine:
     def export(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bytes:
         """Return a message as it was captured, after recording in the audit trail who reads it.
 
-        The first use enables the feature `raftcluster.quarantine-upkeep`.
-
         Args:
             id: The id of the message.
             author: Who reads the message, for the audit trail.
@@ -505,7 +503,7 @@ class Quarantine:
         Raises:
             Rejected: A name or a value is invalid, or a member's version has no settings yet (code `feature-missing`).
         """
-        changes = _to_changes(changes)  # Validate first, because enabling the feature cannot be undone.
+        changes = _to_changes(changes)
         self._enable_feature(UPKEEP)
         propose(self._host, ["settings", changes, author, self._host.name, reason], deadline=deadline)
 
@@ -535,8 +533,7 @@ class Quarantine:
             id: The id of the message.
             number: The recipient, counted from 1 in the order of RCPT.
             author: Who releases the message, for the audit trail.
-            again: Deliver even if the recipient counts as having the message, for example after a bounce. The first
-                such delivery enables the feature `raftcluster.quarantine-upkeep`.
+            again: Deliver even if the recipient counts as having the message, for example after a bounce.
             claim: How long other nodes are locked out if this one crashes, in seconds. The delivery is aborted if the
                 claim expires before the whole message is sent.
             deadline: The timeout for acquiring the claim, in seconds.

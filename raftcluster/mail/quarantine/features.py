@@ -7,9 +7,9 @@ from typing import Final
 from raftcluster.internal.machines.feature_gate import FeatureTable
 
 UPKEEP: Final = "raftcluster.quarantine-upkeep"
-"""Feature flag for the commands and rules listed in `FEATURES`, enabled when one of them is first used.
+"""Feature flag for the commands and rules listed in `FEATURES`.
 
-Until then, the quarantine behaves as in version 0.2.
+Until it is enabled, the quarantine behaves as in version 0.2.
 """
 
 FEATURES: Final = FeatureTable(

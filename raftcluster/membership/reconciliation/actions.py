@@ -48,8 +48,6 @@ class NodeState:
     """The running application, as "name/version"."""
     features: Collection[str] = ()
     """The features that the application supports, sorted."""
-    default_features: Collection[str] = ()
-    """The library features that this node reports by default, without `Members.enable_feature`."""
     founder: bool = False
     """True if this node has the cluster's genesis on its disk."""
     voters: Collection[str] = ()

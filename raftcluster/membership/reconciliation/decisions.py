@@ -56,7 +56,6 @@ from raftcluster.membership.reconciliation.actions import (
     TrustGeneration,
     UseGenerations,
 )
-from raftcluster.membership.state.features import reportable
 from raftcluster.membership.state.records import Generation, Member, product_name
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import destruction
@@ -194,7 +193,7 @@ def _report_program(view: ClusterView, me: Member, local: NodeState) -> list[Act
 
     If the cluster does not know the application's product name, return an alarm instead.
     """
-    features = reportable(view, local.features, local.default_features)
+    features = list(local.features)
     if not me.generation or not local.product:
         return []
     name = product_name(local.product)

@@ -152,7 +152,6 @@ class Reconciler(Background):
         on_destroyed: Callable[[], None],
         hello: Mapping[str, Any],
         features: Sequence[str] = (),
-        default_features: Sequence[str] = (),
         prepare_report: Callable[[], bool] = lambda: True,
         on_removed: Callable[[], None] = lambda: None,
         on_renamed: Callable[[str], None] = lambda name: None,
@@ -181,7 +180,6 @@ class Reconciler(Background):
         self._tombstone: tuple[bytes, str] | None = None
         self._product = str(hello["product"])
         self._features = features
-        self._default_features = default_features
         self._prepare_report = prepare_report
         self._on_destroyed = on_destroyed
         self._on_removed = on_removed
@@ -361,7 +359,6 @@ class Reconciler(Background):
             clock_ahead=status.clock_ahead,
             product=self._product,
             features=self._features,
-            default_features=self._default_features,
             founder=exists(self._directory.path / GENESIS),
             voters=status.voters if status.leader else (),
             changing=status.leader and status.changing,
@@ -442,10 +439,8 @@ class Reconciler(Background):
                 self._propose(command, f"{view.members[view.removing].name} is being removed")
             case actions.Propose(["report", *_]) if not self._prepare_report():
                 raise Unavailable("the classes of this node's objects are not announced yet", subject=self._name)
-            case actions.Propose(["report", _, product, features] as command) if self._is_first_report(
-                view, product, features
-            ):
-                self._propose(command)  # Every founder reports these, so do not audit it as an upgrade.
+            case actions.Propose(["report", _, product, _] as command) if _is_founding_report(view, product):
+                self._propose(command)  # Every founder makes it, so do not audit it as an upgrade.
             case actions.Propose(["report", *_] as command):
                 self._propose(command, "")
             case actions.Propose(command):
@@ -519,11 +514,6 @@ class Reconciler(Background):
             number,
             len(requests),
         )
-
-    def _is_first_report(self, view: ClusterView, product: Value, features: Collection[Value]) -> bool:
-        """Return True if this node is the only member, and reports an unchanged product and only default features."""
-        products = [member.product for member in view.live().values()]
-        return products == [product] and set(features) <= set(self._default_features)
 
     def _request_readmission(self, view: ClusterView) -> None:
         """Ask the peers to readmit this node, starting with those to which it has no link.
@@ -656,3 +646,8 @@ def removed_error(directory: DataDirectory, node: dict[str, Any]) -> Removed:
         remedy=f"to delete this node, run {this_host_command(directory.path)}; "
         f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
     )
+
+
+def _is_founding_report(view: ClusterView, product: Value) -> bool:
+    """Return True if a report of `product` comes from the founder of a new cluster, and changes no version."""
+    return not view.enabled and [member.product for member in view.live().values()] == [product]

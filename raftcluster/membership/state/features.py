@@ -6,15 +6,17 @@ and is proposed only once every member supports that feature:
 
 1. The new version declares that it supports the feature, either in a state machine's `FeatureTable` or, for an
    application, in the `features` argument of `Node.open`.
-2. Each member reports the features that its application supports, using the `report` command.
+2. When it starts, each member reports all features that its application supports, using the `report` command.
 3. The feature is enabled by the log entry in which the last member reports it, or in which the last member without it
    is removed. From then on its commands may be proposed.
 4. An enabled feature stays enabled. An application that does not support it can neither join nor start, and stops if it
    is running.
 
-The library's own features, whose names start with `raftcluster.`, are reported only after `Members.enable_feature`
-requests them, so that a cluster that does not use them can still be downgraded. Library code therefore calls
-`enable_feature` before it proposes. Features that their table lists as `by_default` need no request.
+A founder is the only member, so a new cluster has all of its features from the start. Releases before 1.0 report most
+of the library's features only once another member has, so in a mixed cluster they follow the first newer member.
+
+Before library code proposes a gated command, it calls `Members.enable_feature`, which waits for reports that are under
+way, and names the members that lack the feature.
 
     facts    "features" -> {node id: [names]}    "enabled" -> [names], both sorted
 """
@@ -31,8 +33,8 @@ from raftcluster.codec import Value, pack
 from raftcluster.errors import DataVersion, Rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, WritableClusterTables
 
-ON_REQUEST: Final = "raftcluster."
-"""Prefix of the library's own features. Most of them are reported only on request (see `reportable`)."""
+LIBRARY_PREFIX: Final = "raftcluster."
+"""Prefix of the library's own features."""
 ASSUMED: Final = "assumed_features"
 """Key in node.json that is set if a backup was restored without `features`. It lists the application's own features.
 
@@ -88,32 +90,6 @@ def store_reports(tables: WritableClusterTables, reports: Mapping[str, Sequence[
     if added:
         tables.put(FACTS, b"enabled", pack(sorted([*enabled, *added])))
     return added
-
-
-def reportable(view: ClusterView, supported: Collection[str], by_default: Collection[str] = ()) -> list[str]:
-    """Return the features that a member should report now, given the features that its application supports.
-
-    That is all of `supported`, except library features that are neither requested nor enabled `by_default`.
-    """
-
-    def is_migrating(names: Collection[str]) -> bool:
-        return any(migration.is_migration(name) and name not in view.enabled for name in names)
-
-    # A member requests the pins feature only for a migration of its own. That keeps a downgrade to release 0.4 possible
-    # until the migration takes effect.
-    pins = {migration.PINS_FEATURE}
-    requested = set(by_default)
-    if not is_migrating(supported):
-        requested -= pins
-    # A feature that one member has reported counts as requested for all members.
-    for names in view.reported.values():
-        if is_migrating(names):
-            requested |= set(names) - pins
-        else:
-            requested |= set(names)
-    requested.update(view.enabled)
-    requested.update(filter(migration.is_migration, supported))  # The application has asked for these.
-    return [name for name in supported if name in requested or not name.startswith(ON_REQUEST)]
 
 
 def listed(view: ClusterView) -> list[Feature]:

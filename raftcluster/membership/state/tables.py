@@ -111,6 +111,10 @@ class ClusterTables:
         row = self.get(FACTS, OBSERVER_TOKENS)
         return [] if row is None else list(unpack(row))
 
+    def has_had_observers(self) -> bool:
+        """Return True if an observer was ever invited, or a voter was ever asked to become one."""
+        return any(self.get(FACTS, key) is not None for key in (OBSERVER_TOKENS, DEMOTING, STANDING))
+
     def standing(self) -> dict[str, bytes]:
         """Return each observer's standing request for its next certificate, by node id (see `changes.roles`)."""
         row = self.get(FACTS, STANDING)

@@ -309,7 +309,7 @@ def test_setting_a_short_delay_enables_the_any_delay_feature(host: LocalHost, ca
     for changes in ({"delay": 0}, {"delay": 5, "window": 4}):
         with pytest.raises(Rejected, match=r"delay (of 0|takes)|window of 4"):
             greylist.configure(changes)
-    assert not requested, "an invalid change enables no feature"
+    assert not requested, "an invalid change waits for no feature"
     greylist.configure({"delay": 5})
     assert requested == [ANY_DELAY]
     assert greylist.settings().delay == 5
@@ -323,7 +323,7 @@ def test_changing_a_setting_enables_the_feature_flag_it_requires(
     greylist = Greylist(host, enable_feature=requested.append)
     with pytest.raises(Rejected, match="true or false"):
         greylist.configure({"training": 1})
-    assert not requested, "an invalid change enables no feature"
+    assert not requested, "an invalid change waits for no feature"
     greylist.configure({"training": True, "delay": 100})
     assert requested == ["raftcluster.greylist-training"]
     assert greylist.settings().training

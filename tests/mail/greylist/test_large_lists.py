@@ -114,7 +114,7 @@ def test_arbiter_does_not_index_allowlists_at_startup(tmp_path: Path) -> None:
 def test_old_lists_stay_in_use_for_a_limited_time_while_new_ones_compile(tmp_path: Path) -> None:
     with Cluster(3, replay=False) as cluster:
         lists, member = cluster[0].greylist.lists, cluster[2]
-        lists.add("allow", "client-name", "/partner/")  # This enables the feature while all members are there.
+        lists.add("allow", "client-name", "/partner/")
         eventually(lambda: reason(member, "mx.partner.example") == "allowed")
 
         def miss_a_file(name: str, seconds: int, meanwhile: str) -> None:

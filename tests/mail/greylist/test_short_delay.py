@@ -9,11 +9,10 @@ import pytest
 
 import raftcluster
 from raftcluster import Node, Rejected
-from raftcluster.mail.greylist.machine.features import FEATURES
 from raftcluster.mail.greylist.machine.settings import ANY_DELAY
 from raftcluster.membership.api import FEATURE_TIMEOUT, Members
 from tests.support.clusters import SECONDS, Cluster
-from tests.support.features import requested_features
+from tests.support.features import enabled_features, older_version
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -23,11 +22,11 @@ MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recip
 
 @pytest.mark.slow
 def test_short_delay_is_rejected_until_all_members_support_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with Cluster(tmp_path, 2, lab=False) as cluster:
-        cluster.stop(1)
-        with monkeypatch.context() as older:
-            older.setattr(FEATURES, "additions", {each: FEATURES.additions[each] for each in FEATURES.by_default})
-            cluster.start(1)
+    with older_version(ANY_DELAY):
+        cluster = Cluster(tmp_path, 2, lab=False)
+    with cluster:
+        cluster.stop(0)
+        cluster.start(0)
         first = cluster.nodes[0]
         assert first.greylist.check(**MAIL, deadline=SECONDS).action == "defer"
         monkeypatch.setitem(Members.enable_feature.__kwdefaults__, "deadline", FEATURE_TIMEOUT)
@@ -41,7 +40,7 @@ def test_short_delay_is_rejected_until_all_members_support_it(tmp_path: Path, mo
 
         cluster.stop(1)
         cluster.start(1)
-        eventually(lambda: [each.enabled for each in requested_features(first)] == [True], SECONDS, "it is enabled")
+        eventually(lambda: ANY_DELAY in enabled_features(first), SECONDS, "it is enabled")
         cluster.nodes[1].greylist.configure({"delay": 5})
         eventually(cluster.settled, SECONDS, "both have applied all")
         assert [node.greylist.settings().delay for node in cluster.nodes.values()] == [5, 5]
@@ -57,7 +56,6 @@ def test_new_cluster_allows_a_very_short_greylist_delay(tmp_path: Path, lab: boo
         assert node.status()["lab"] is lab
         assert (node.greylist.settings().lab, node.greylist.settings_revision()) == (lab, int(lab))
         node.greylist.configure({"delay": 1})
-        assert requested_features(node) == []
         assert node.greylist.check(**MAIL).action == "defer"
         node.greylist.configure({"delay": 100, "lab": False})
         node.greylist.configure({"delay": 2})

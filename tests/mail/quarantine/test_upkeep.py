@@ -108,7 +108,7 @@ def test_settings_changes_are_audited_and_can_be_reverted(site: WatchedQuarantin
         {"size": "5G"},
     ],
 )
-def test_rejected_setting_does_not_enable_a_feature_flag(site: WatchedQuarantine, changes: dict[str, Any]) -> None:
+def test_rejected_setting_does_not_wait_for_a_feature(site: WatchedQuarantine, changes: dict[str, Any]) -> None:
     with pytest.raises(Rejected, match="give"):
         site.quarantine.configure(changes)
     assert site.features == []

@@ -43,5 +43,4 @@ FEATURES: Final = FeatureTable(
         ],
         "raftcluster.greylist-training": ["greylist rule training-window"],
     },
-    by_default=["raftcluster.greylist-paced-expiry", "raftcluster.greylist-senders", "raftcluster.greylist-training"],
 )

@@ -2,7 +2,7 @@
 
 To add a setting, define it in `Settings` with a type, a default and a docstring. Validation, the command line and the
 reference page are derived from that definition. Also declare it in `features.FEATURES`, so that `Greylist.configure`
-enables its feature before setting it.
+refuses it while a member lacks its feature.
 """
 
 from __future__ import annotations
