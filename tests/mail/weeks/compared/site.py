@@ -24,6 +24,7 @@ from raftcluster.consensus.ports import Timing
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.machine.aliases import ALIASES
 from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord
+from raftcluster.mail.greylist.machine.features import FEATURES
 from raftcluster.mail.greylist.machine.machine import read_settings
 from raftcluster.mail.greylist.machine.record import RECORDS, Record
 from raftcluster.mail.greylist.machine.rules import triplet_of
@@ -290,6 +291,8 @@ class Sites:
         self.cluster = Cluster(1, observers=1, replay=False, directory=folder / "nodes", **settings)
         running.callback(self.cluster.close)
         surroundings.lengthen_waits()
+        for feature in sorted(set(FEATURES.feature_of.values())):  # Each would otherwise cost a wait in every week.
+            self.cluster[0].members.enable_feature(feature)
         for at in (1, 0):
             self.cluster.stop(at)
         shutil.copytree(folder / "nodes", folder / "new")
