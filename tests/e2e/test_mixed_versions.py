@@ -203,12 +203,13 @@ def test_release_joins_a_new_cluster_only_if_it_has_all_features(
     assert {*mx1.do("enabled")} == {*FEATURES}
     if {*FEATURES} <= {*replicated.features(release)}:
         mx2.join(mx1, installed(release), voters=2)
-        mx2.do("use_features", next(MARKS), FEATURES)
+        mx2.do("use", next(MARKS))
+        mx2.do("call", "members.prefer", [mx1.name])
         mx1.do("verify")
     else:
         mx2.launch(installed(release))
         _, message, _ = mx2.ask("join", mx1.port, mx1.do("call", "members.invite", mx2.name))["error"]
-        assert "which this node's program does not know" in message
+        assert "cannot join: features: the cluster has enabled raftcluster." in message
 
 
 @with_each(SINCE_0_2)
