@@ -17,7 +17,7 @@ from raftcluster import DataVersion, Rejected, Worker
 from raftcluster.objects import Delivery
 from raftcluster.server.api import RemoteProposer
 from tests.e2e.member_process import Process, launch, socket_of, upgrade
-from tests.released import replicated
+from tests.released import releases
 from tests.released.member import SECONDS
 from tests.released.objects import YEAR, Jobs
 from tests.released.own_names import Chores
@@ -100,7 +100,7 @@ def test_dead_lettering_is_unavailable_until_all_members_are_upgraded(
     assert at_mx1("chores", "clear", 1) == 2
     mx1.do("verify")
 
-    upgrade(mx2, replicated.features("0.2.0"))  # Then only the new commands prevent the downgrade below.
+    upgrade(mx2, releases.features("0.2.0"))  # Then only the new commands prevent the downgrade below.
     with Worker(socket_of(mx2), timeout=SECONDS) as worker:
         jobs = Jobs(worker, deadline=SECONDS)
         eventually(lambda: not refusal(partial(jobs.retry, 1)), SECONDS)

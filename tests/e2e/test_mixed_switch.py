@@ -14,7 +14,7 @@ import pytest
 from raftcluster import Migration
 from raftcluster.objects.snapshots import SNAPSHOT_ITERATION
 from raftcluster.testing import Cluster
-from tests.released import migrating_member, replicated
+from tests.released import migrating_member, releases
 from tests.released.migrating_member import Sizes, Sizes2
 from tests.released.releases import environment
 from tests.support.children import Child
@@ -56,7 +56,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     signatures = Sizes._definition.signatures
     as_released = {name: text for name, text in signatures.items() if name != SNAPSHOT_ITERATION}
     monkeypatch.setattr(Sizes._definition, "signatures", as_released)
-    with older_version(*{*FEATURES} - {*replicated.features("0.4.0")}):
+    with older_version(*{*FEATURES} - {*releases.features("0.4.0")}):
         cluster = Cluster(3, Sizes, mail=False, replay=False)
     with cluster:
         for number in (0, 1):

@@ -23,7 +23,7 @@ from raftcluster.membership.changes.address_change import readdress
 from raftcluster.membership.joining import join
 from raftcluster.transport.connect import NoReverseLink
 from tests.e2e.member_process import MARKS, Process
-from tests.released import held_mail, replicated
+from tests.released import held_mail, releases
 from tests.released.member import SECONDS
 from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2, SINCE_0_8
 from tests.support.checkout import ROOT
@@ -41,10 +41,10 @@ PREMATURE = {
 """Addition -> a command that new nodes would apply if its feature were enabled."""
 
 
-def with_each(releases: tuple[str, ...]) -> pytest.MarkDecorator:
+def with_each(names: tuple[str, ...]) -> pytest.MarkDecorator:
     """Run a test with each of these releases: with the newest of all for each push, and with the others at night."""
     at_night = pytest.mark.nightly(part="releases")
-    cases = [pytest.param(each, marks=[] if each == NEWEST else at_night) for each in releases]
+    cases = [pytest.param(each, marks=[] if each == NEWEST else at_night) for each in names]
     return pytest.mark.parametrize("release", cases)
 
 
@@ -141,7 +141,7 @@ def test_cluster_survives_a_rolling_upgrade_from_a_past_release(
     release: str, nodes: list[Process], postfix: SmtpServer, installed: Callable[[str], Path]
 ) -> None:
     released = installed(release)
-    features = replicated.features(release)
+    features = releases.features(release)
     for node in nodes:
         node.postfix = postfix if release in SINCE_0_2 else None
         node.release = release
@@ -201,7 +201,7 @@ def test_release_joins_a_new_cluster_only_if_it_has_all_features(
     mx1.do("init")
     mx1.do("open")
     assert {*mx1.do("enabled")} == {*FEATURES}
-    if {*FEATURES} <= {*replicated.features(release)}:
+    if {*FEATURES} <= {*releases.features(release)}:
         mx2.join(mx1, installed(release), voters=2)
         mx2.do("use", next(MARKS))
         mx2.do("call", "members.prefer", [mx1.name])

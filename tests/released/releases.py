@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -66,6 +67,12 @@ def file_in_force(release: str, name: str) -> Path:
     """Return this release's file, or the earlier one that serves for it."""
     keeper = max(set(having(name)) & {*before(release), release}, key=RELEASES.index)
     return recorded_file(keeper, name)
+
+
+def features(release: str) -> list[str]:
+    """Return the library's features that this release supports."""
+    names = json.loads(file_in_force(release, "replicated.json").read_text())["names"]
+    return [name.removeprefix("feature ") for name in names if name.startswith("feature ")]
 
 
 def extract(release: str, folder: Path, *paths: str) -> None:

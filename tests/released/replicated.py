@@ -45,7 +45,7 @@ from raftcluster.membership.state import machine as cluster
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
 from tests.long.fuzz.commands import Node
-from tests.released.releases import NEWEST, file_in_force, having
+from tests.released.releases import NEWEST, features, file_in_force, having
 from tests.released.replay import FIRST_INDEX, Recording, load, traced
 from tests.support import checkout
 from tests.support.program import ADDITIONS, FEATURE_OF, all_machines
@@ -360,10 +360,6 @@ def read(release: str) -> Inventory:
 
 def write(file: Path, content: dict[str, Any]) -> None:
     file.write_text(json.dumps(content, indent=1, sort_keys=True) + "\n")
-
-
-def features(release: str) -> list[str]:
-    return [name.removeprefix("feature ") for name in read(release).names if name.startswith("feature ")]
 
 
 def unreleased() -> set[str]:

@@ -19,6 +19,7 @@ from raftcluster.assembly.client import Client
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
+from tests.released import releases
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.clusters import join_with_retries
@@ -171,11 +172,9 @@ class Downgradable(Served):
     def command(self) -> list[str]:
         words = super().command()
         if self.code == ROOT:
-            from tests.released import replicated  # It is slow to import, and few tests need it.
-
             hold_back = (
                 "from raftcluster.lifecycle.machine_set import MachineSet; "
-                f"MachineSet.supported_features = lambda *_: {replicated.features(self.release)}"
+                f"MachineSet.supported_features = lambda *_: {releases.features(self.release)}"
             )
             words[3] = words[3].replace("; runpy.", f"; {hold_back}; runpy.")
         return words
