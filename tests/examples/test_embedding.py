@@ -25,7 +25,7 @@ from raftcluster import Node, Worker, init, testing
 from raftcluster.errors import Rejected
 from tests.support import python_pages
 from tests.support.clusters import Cluster
-from tests.support.features import own_features
+from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
 from tests.support.local_host import LocalHost
 
@@ -282,7 +282,7 @@ def test_state_machine_can_add_a_table_in_a_rolling_upgrade(limits: Any) -> None
             assert cluster[number].propose("limits", ["take", f"user{number}", 1, 100], deadline=60.0) == 99
             assert cluster[1].verify(deadline=60.0).verdict == "sound", "both versions hold the same"
         first = cluster[0]
-        eventually(lambda: [each.name for each in own_features(first) if each.enabled] == [feature])
+        eventually(lambda: [each.name for each in requested_features(first) if each.enabled] == [feature])
         assert first.propose("limits", ["month", "anna"], deadline=60.0) is True
         rows = cluster[1].query("limits", lambda tables, _: tables.scan("months"), consistency="linearizable")
         assert rows == [(b"anna", b"1")]

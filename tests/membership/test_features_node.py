@@ -12,7 +12,7 @@ from raftcluster.consensus.ports import Bounds
 from raftcluster.errors import BackupForeign, DataVersion
 from raftcluster.internal.host import PRODUCT
 from tests.support.clusters import Cluster
-from tests.support.features import own_features
+from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
 from tests.support.program import FEATURES
 
@@ -29,7 +29,7 @@ def path(tmp_path: Path) -> Path:
     """Return the directory of a stopped single-node cluster in which `FEATURE` is enabled."""
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     with Node.open(tmp_path / "mx0", features=[FEATURE]) as node:
-        eventually(lambda: [each.enabled for each in own_features(node)] == [True])
+        eventually(lambda: [each.enabled for each in requested_features(node)] == [True])
         node.backup(tmp_path / "file")
     return tmp_path / "mx0"
 
@@ -51,7 +51,7 @@ def test_node_stops_when_an_unsupported_feature_is_enabled(tmp_path: Path) -> No
         with pytest.raises(DataVersion):
             node.config.set("mail.hostname", "after")
     with Node.open(path, product="mta/1.1", features=[FEATURE]) as node:
-        eventually(lambda: [each.enabled for each in own_features(node)] == [True])
+        eventually(lambda: [each.enabled for each in requested_features(node)] == [True])
 
 
 @pytest.mark.slow
@@ -68,7 +68,7 @@ def test_a_restored_cluster_keeps_its_features(path: Path) -> None:
     with Node.open(new) as node:  # as programs for release 0.1.0 do
         assert FEATURE in node.status()["alarms"]["features"]
     with Node.open(new, features=[FEATURE]) as node:
-        assert [each.enabled for each in own_features(node)] == [True]
+        assert [each.enabled for each in requested_features(node)] == [True]
         assert "features" not in node.status()["alarms"]
     with pytest.raises(DataVersion, match=FEATURE):
         Node.open(new)
@@ -115,14 +115,14 @@ def test_node_stops_on_receiving_a_snapshot_with_an_unsupported_feature(tmp_path
         others = [number for number in cluster.nodes if number != sleeper]
         cluster.stop(sleeper)
         cluster.start(sleeper, features=[FEATURE])
-        eventually(lambda: [each.name for each in own_features(cluster.nodes[sleeper])] == [FEATURE])
+        eventually(lambda: [each.name for each in requested_features(cluster.nodes[sleeper])] == [FEATURE])
         last = cluster.nodes[sleeper].status()["last_index"]
         cluster.stop(sleeper)
         for number in others:
             cluster.stop(number)
             cluster.start(number, features=[FEATURE])
         writer = cluster.nodes[others[0]]
-        eventually(lambda: [each.enabled for each in own_features(writer)] == [True])
+        eventually(lambda: [each.enabled for each in requested_features(writer)] == [True])
         for number in range(ENTRIES):
             writer.config.set(f"away/{number % 50}", number, deadline=SECONDS)
         states = [node.status for node in cluster.nodes.values()]

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster import LeaseHeld, Node, Rejected
+from raftcluster import LeaseHeld, Node, Rejected, migration
 from raftcluster.errors import DataVersion
 from raftcluster.internal.host import PRODUCT as OWN_PRODUCT
 from raftcluster.mail.greylist.machine.settings import ANY_DELAY
@@ -121,7 +121,7 @@ def test_short_greylist_delay_is_still_allowed_after_an_upgrade(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:
     """It needs no feature that the release had not enabled, so it also works beside a member of that release."""
-    unused = {*FEATURES} - {*expected.get("features", ())}
+    unused = {*FEATURES} - {*expected.get("features", ()), migration.FEATURE}
     with older_version(*unused), opened(stored / "data", machines) as node:
         assert node.greylist.settings().lab
         node.greylist.configure({"delay": 1})

@@ -12,8 +12,8 @@ from raftcluster.membership.state.features import Feature
 from tests.support.program import FEATURE_TABLES, FEATURES
 
 
-def own_features(node: Node) -> list[Feature]:
-    """Return the cluster's features, except the library's."""
+def requested_features(node: Node) -> list[Feature]:
+    """Return the cluster's features, except the library's. The example tests of past releases import this, too."""
     return [each for each in node.members.features() if each.name not in FEATURES]
 
 
