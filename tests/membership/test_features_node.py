@@ -14,7 +14,7 @@ from raftcluster.internal.host import PRODUCT
 from tests.support.clusters import Cluster
 from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
-from tests.support.program import BY_DEFAULT
+from tests.support.program import FEATURES
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -58,7 +58,7 @@ def test_node_stops_when_an_unsupported_feature_is_enabled(tmp_path: Path) -> No
 def test_a_restored_cluster_keeps_its_features(path: Path) -> None:
     file, new = path.with_name("file"), path.with_name("new")
     about = {"node": "mx9", "listen": ("127.0.0.1", free_ports(1)[0])}
-    assert backup.verify(file).features == [*BY_DEFAULT, FEATURE]
+    assert backup.verify(file).features == sorted([*FEATURES, FEATURE])
     with pytest.raises(BackupForeign, match=FEATURE):
         raftcluster.restore(new, file, features=[], **about)  # type: ignore[arg-type]
     assert not new.exists()

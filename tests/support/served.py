@@ -19,6 +19,7 @@ from raftcluster.assembly.client import Client
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
+from tests.released import releases
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.clusters import join_with_retries
@@ -164,15 +165,16 @@ class LongDeadlineServed(Served):
 
 
 class Downgradable(Served):
-    """A node that asks for no new feature. So a release can take its place, as in the middle of an upgrade."""
+    """A node that supports only the features of `release`, which can take its place as in the middle of an upgrade."""
+
+    release = "0.2.0"
 
     def command(self) -> list[str]:
         words = super().command()
         if self.code == ROOT:
             hold_back = (
-                "from raftcluster.mail.greylist.machine.features import FEATURES; "
-                "FEATURES.by_default.remove('raftcluster.greylist-paced-expiry'); "
-                "FEATURES.by_default.remove('raftcluster.greylist-training')"
+                "from raftcluster.lifecycle.machine_set import MachineSet; "
+                f"MachineSet.supported_features = lambda *_: {releases.features(self.release)}"
             )
             words[3] = words[3].replace("; runpy.", f"; {hold_back}; runpy.")
         return words
