@@ -6,7 +6,7 @@ import logging
 import os
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -26,6 +26,7 @@ from raftcluster.internal.system.variables import without_comment
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
+_STANDARD_ERROR = 2
 _SECTIONS = {
     "Common options": "--policy --web --alarm-command --app",
     "Mail": "--files --quarantine --release --quarantine-size --deadline --nameserver",
@@ -277,6 +278,7 @@ def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:
 
     Logging must be configured already.
     """
+    _fill_closed_streams()
     if not logging.root.isEnabledFor(logging.DEBUG):
         # Tornado logs every handshake that a browser aborts over an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
@@ -290,6 +292,17 @@ def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:
         )
     # Unlike other commands, `serve` does not fall back to the service's settings file.
     return {} if app is None else load_app(app)
+
+
+def _fill_closed_streams() -> None:
+    """Open /dev/null in place of each closed standard stream.
+
+    Otherwise the node's files would get those descriptors, and whatever C code prints would overwrite the Raft log.
+    """
+    with suppress(OSError):  # A chroot may lack the device, and that is no reason not to start.
+        while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STANDARD_ERROR:
+            os.set_inheritable(descriptor, True)
+        os.close(descriptor)
 
 
 def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:

@@ -89,6 +89,11 @@ def test_node_runs_until_the_program_leaves_the_block(name, start, data, cleanup
     assert "without closing" not in program.tail()
 
 
+def test_no_file_of_the_node_takes_the_place_of_a_closed_stream(start, data, cleanup):
+    node = node_of(start("with_closed_streams", data), data, cleanup)
+    assert os.readlink(f"/proc/{node.pid}/fd/1") == os.devnull
+
+
 def test_node_survives_signals_that_the_program_handles(start, data, cleanup):
     program = start("handling_signals", data)
     node = node_of(program, data, cleanup)
