@@ -63,7 +63,7 @@ class Turnover(NamedTuple):
 def try_checkpoint(directory: Path) -> bool:
     """Have a node write its state to its tables, as it does for a backup.
 
-    Returns False if it cannot do so yet, or if the features that are enabled by default are not enabled yet.
+    Returns False if it cannot do so yet, or if its features are not enabled yet.
     """
     with suppress(RaftclusterError):
         client = Client(directory / "control.sock")
