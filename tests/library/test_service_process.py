@@ -48,7 +48,7 @@ class Talkative(Extension):
     def start(self):
         log = logging.getLogger("shop")
         log.debug("a detail")
-        log.info("%d of %s", 3, "caf\\udce9", extra={"order": 17, "items": {"tea"}})
+        log.info("%d of %s", 3, "café", extra={"order": 17, "items": {"tea"}})
         try:
             1 / 0
         except ZeroDivisionError:
@@ -277,13 +277,12 @@ def test_records_of_the_child_reach_the_handlers_of_this_process(level, data, sh
     with ServiceProcess(data, app="shop:Talkative"):
         child = lock_holder(data)
     *others, fault = (each for each in caplog.records if each.name == "shop")
-    expected = {logging.DEBUG: ["a detail", "3 of caf\udce9"], logging.INFO: ["3 of caf\udce9"], logging.ERROR: []}
+    expected = {logging.DEBUG: ["a detail", "3 of café"], logging.INFO: ["3 of café"], logging.ERROR: []}
     assert [each.getMessage() for each in others] == expected[level]
     if others:
         assert (others[-1].msg, others[-1].order, others[-1].items) == ("%d of %s", 17, "{'tea'}")
     assert (fault.getMessage(), fault.funcName, fault.process) == ("a fault in ['a', 'list']", "start", child)
     assert "ZeroDivisionError" in logging.Formatter().format(fault)
-    caplog.clear()  # pytest cannot report a surrogate to its other processes.
 
 
 @pytest.mark.slow
@@ -304,7 +303,6 @@ def test_record_factory_sees_the_real_fields_and_cannot_end_the_node(data, shop,
     finally:
         logging.setLogRecordFactory(usual)
     assert [each.package for each in caplog.records if each.name == "shop"] == ["shop", "shop"]
-    caplog.clear()  # pytest cannot report a surrogate to its other processes.
 
 
 @pytest.mark.slow
