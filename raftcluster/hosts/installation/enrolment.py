@@ -11,6 +11,7 @@ import json
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from threading import Event
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +19,7 @@ from raftcluster.errors import PushFailed, RaftclusterError
 from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.installation.catch_up_deadline import CatchUpDeadline
 from raftcluster.hosts.installation.rollout import Enrolment, InstallStep, Rollout, Work
+from raftcluster.hosts.installation.target import TargetHost
 from raftcluster.hosts.remote.shell import run
 from raftcluster.transport import sockets
 
@@ -160,17 +162,18 @@ def _invite(
     whose invitation fails is omitted, and the error is stored in its `Work.error`.
     """
     entries = {}
+    on_member = next((each.target for each in works if each.error is None and InstallStep.ENTER not in each.left), None)
     interrupted = any(each.found.joining for each in works)
     known = {str(each["node_id"]) for each in member("members")} if interrupted else set()
     for work in works:
         if InstallStep.ENTER not in work.left:
             continue
         candidate = candidates[work.name]
-        addresses = [word for address in candidate.addresses for word in ("--address", address)]
         replace = ["members", "replace", work.name, "--reason", "its join was cut off"]
         verb = replace if work.found.joining in known else ["invite"]
         role = ["--observer"] if work.is_observer and verb == ["invite"] else []  # A replacement keeps the role.
         try:
+            addresses = [word for address in _sources(candidate, on_member) for word in ("--address", address)]
             invite = member(*verb, work.name, "--ttl", str(TTL_SECONDS), *addresses, *role)
         except RaftclusterError as error:
             work.error = error
@@ -179,6 +182,16 @@ def _invite(
         words = ["join", *_node_options(candidate, work.name), "--", sockets.text((invite["host"], invite["port"]))]
         entries[work.name] = Enrolment(words, str(invite["token"]))
     return entries
+
+
+def _sources(candidate: Candidate, on_member: TargetHost | None) -> list[str]:
+    """Return the addresses from which the members' firewalls must admit a host that joins.
+
+    Discovery has resolved the host's name here, and this may be that very host, where Debian maps the name to
+    127.0.1.1. So a member resolves it too. `on_member` is None if the only member at hand is the local node.
+    """
+    resolved = on_member.look_up(candidate.target) if on_member is not None else []
+    return [each for each in dict.fromkeys([*resolved, *candidate.addresses]) if not ip_address(each).is_loopback]
 
 
 def _node_options(candidate: Candidate, name: str) -> list[str]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, fields
 from typing import Any, Final
 
 from raftcluster.errors import MissingPrivilege, PushFailed, Refusal
+from raftcluster.hosts.addresses import canonical, is_address
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.artefact import SUMS, WHEELS, Artefact, foreign_platform
 from raftcluster.hosts.installation.paths import RUN_NODE, HostPaths
@@ -136,6 +137,11 @@ class TargetHost:
         """Return what the host has, in general and of `artefact`. Raises `MissingPrivilege` without root access."""
         self._check_root()
         return InstalledState.parse(self._run(scripts.LOOK, artefact.id if artefact else "", seconds=LOOK_SECONDS))
+
+    def look_up(self, name: str) -> list[str]:
+        """Return the IP addresses that `name` resolves to on the host, if any."""
+        words = self.shell.run(["getent", "ahosts", name], "", LOOK_SECONDS).out.split()
+        return list(dict.fromkeys(canonical(each) for each in words if is_address(each)))
 
     def copy(self, artefact: Artefact) -> None:
         self._run(scripts.COPY, artefact.id, [artefact.hash], packed(artefact))

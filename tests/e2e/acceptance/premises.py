@@ -67,7 +67,9 @@ def booted(folder: Path, host_root: str, workstation_root: str) -> Iterator[Prem
         names = {f"{each.name}.{DOMAIN} {each.name}": each.address for each in mail_hosts}
         for machine in (*mail_hosts, workstation, far):
             stack.enter_context(machine)
-            machine.names({**names, "far.example.net far": far.address})
+            # Debian's installer maps a host's own name to a loopback address.
+            own = {name: "127.0.1.1" for name, address in names.items() if address == machine.address}
+            machine.names({**names, **own, "far.example.net far": far.address})
             machine.write("/etc/resolv.conf", "")
         for machine in mail_hosts:
             stack.callback(_save_journal, machine, folder)

@@ -113,7 +113,10 @@ class Setup(Way):
 
 
 class SetupOnPackage(Setup):
-    """The same commands for hosts that have the Debian package. The workstation has the program from a wheel."""
+    """The same commands for hosts that have the Debian package. The workstation has the program from a wheel.
+
+    These hosts have the program before they are members, so the first `setup` is typed on one of them.
+    """
 
     home = PACKAGE_HOME
 
@@ -126,7 +129,12 @@ class SetupOnPackage(Setup):
         site.workstation.type("python3 -m zipfile --extract FOLDER/wheels/raftcluster-*.whl packed")
         site.workstation.type(f"diff -rq -x __pycache__ packed/raftcluster {VENV}/lib/*/site-packages/raftcluster")
         super().prepare(site)
+        site.allow_root_logins(site.mail_hosts[1])
         _install_package(self._images, site)
+
+    def form(self, site: Premises) -> None:
+        """Type the command on mx2, which has to be invited, unlike the first host of the list."""
+        site.mail_hosts[1].type(manual.README_POSTFIX.command("raftcluster setup"))
 
 
 class Wizard(Way):

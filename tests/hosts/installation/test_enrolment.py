@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -37,17 +38,22 @@ class Member:
             return {}
         if words[0] == "invite" and "mx2" in words:
             raise PushFailed("mx2 is a member already (name-taken)", subject="mx2")
-        return {"host": "mx1", "port": 9777, "token": f"rc1.{words[-6]}"}
+        return {"host": "mx1", "port": 9777, "token": "rc1.token"}
 
 
 class Joining:
     """The shell of a host on which every step succeeds."""
 
-    def __init__(self, host: str) -> None:
+    def __init__(self, host: str, names: Mapping[str, str]) -> None:
         self.host = host
         self.given: list[str] = []
+        self._names = names
 
     def run(self, words: Sequence[str], given: str = "", seconds: float = 0) -> CommandResult:
+        if words[0] == "getent":
+            address = self._names.get(words[-1])
+            lines = f"{address}  STREAM {words[-1]}\n{address}  DGRAM\n"
+            return CommandResult(0, lines, "") if address else CommandResult(2, "", "")
         self.given.append(given)
         return CommandResult(0, "", "")
 
@@ -55,8 +61,8 @@ class Joining:
         raise AssertionError(words)
 
 
-def work(name: str, joining: str) -> Work:
-    target = TargetHost(name, Joining(name), replace(FACTS, root=True), HostPaths())
+def work(name: str, joining: str, **names: str) -> Work:
+    target = TargetHost(name, Joining(name, names), replace(FACTS, root=True), HostPaths())
     return Work(target, enter=True, left=[InstallStep.ENTER], found=InstalledState(begun=True, joining=joining))
 
 
@@ -108,3 +114,30 @@ def test_installer_enables_local_greylisting_fallback_for_two_voter_clusters(
     where = {name: Candidate(name, ("192.0.2.2",), name) for name in names}
     enrol(Rollout(ARTEFACT, "", lambda host, text: None), works, where, None, NewCluster("mail", False, mail))
     assert any("on_unavailable=local" in words for words in founder.asked) is is_set
+
+
+@pytest.mark.parametrize("is_founder", [True, False])
+@pytest.mark.parametrize(
+    ("discovered", "members_view", "invited"),
+    [
+        pytest.param("127.0.1.1", "192.0.2.2", ["192.0.2.2"], id="typed on the host"),
+        pytest.param("10.0.0.2", "192.0.2.2", ["192.0.2.2", "10.0.0.2"], id="heartbeat network"),
+        pytest.param("192.0.2.2", "192.0.2.2", ["192.0.2.2"], id="same view"),
+        pytest.param("192.0.2.2", "", ["192.0.2.2"], id="unknown to the member"),
+        pytest.param("127.0.1.1", "", [], id="no usable address"),
+    ],
+)
+def test_invitation_admits_the_addresses_at_which_a_member_finds_the_host(
+    monkeypatch: pytest.MonkeyPatch, is_founder: bool, discovered: str, members_view: str, invited: list[str]
+) -> None:
+    member = Member()
+    monkeypatch.setattr(TargetHost, "command", lambda _, *words: member.command(*words))
+    first = work("mx1", "", mx3=members_view)
+    if not is_founder:
+        first.left.clear()
+    works = [first, work("mx3", "", mx3="127.0.1.1")]
+    where = {"mx1": Candidate("mx1", ("192.0.2.1",), "mx1"), "mx3": Candidate("mx3", (discovered,), "mx3")}
+    rollout = Rollout(ARTEFACT, "", lambda host, text: None)
+    enrol(rollout, works, where, None if is_founder else member.command, NewCluster("mail", False, mail=False))
+    (words,) = member.asked
+    assert [address for option, address in pairwise(words) if option == "--address"] == invited
