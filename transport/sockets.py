@@ -309,7 +309,7 @@ def look_up(host: str) -> list[str]:
 
 
 def name_of(address: str) -> str:
-    """Return the host name of an address if that name resolves back to the address, and "" otherwise.
+    """Return the host name of an address if that name resolves back to the same host, and "" otherwise.
 
     Blocks on DNS.
     """
@@ -317,7 +317,10 @@ def name_of(address: str) -> str:
         name = socket.getnameinfo((address, 0), socket.NI_NAMEREQD)[0].lower().removesuffix(".")
     except (OSError, ValueError):
         return ""
-    return name if address in addresses(name) else ""
+    found = addresses(name)
+    # A host often resolves its own name to a loopback address.
+    is_own = any(ip_address(each).is_loopback for each in found) and is_local(address)
+    return name if address in found or is_own else ""
 
 
 def is_local(address: str) -> bool:

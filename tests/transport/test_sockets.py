@@ -1,4 +1,4 @@
-"""Dialling a name that has several addresses."""
+"""Dialling a name that has several addresses, and finding the name of an address."""
 
 from __future__ import annotations
 
@@ -32,3 +32,21 @@ def test_dial_skips_an_unsupported_address_family(monkeypatch: pytest.MonkeyPatc
         address = ("mx2.example.org", int(listener.getsockname()[1]))
         with sockets.dial(address, time.monotonic() + 10, lambda sock: None) as dialled:
             assert dialled.getpeername() == listener.getsockname()
+
+
+@pytest.mark.parametrize(
+    ("forward", "is_local", "name"),
+    [
+        ("192.0.2.1", False, "mx1.test"),
+        ("127.0.1.1", True, "mx1.test"),
+        ("127.0.1.1", False, ""),
+        ("192.0.2.9", True, ""),
+    ],
+)
+def test_name_of_an_address_must_lead_back_to_the_same_host(
+    monkeypatch: pytest.MonkeyPatch, forward: str, is_local: bool, name: str
+) -> None:
+    monkeypatch.setattr(socket, "getnameinfo", lambda address, flags: ("mx1.test", "0"))
+    monkeypatch.setattr(sockets, "addresses", lambda host: [forward])
+    monkeypatch.setattr(sockets, "is_local", lambda address: is_local)
+    assert sockets.name_of("192.0.2.1") == name

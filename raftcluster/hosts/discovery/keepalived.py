@@ -14,6 +14,7 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.discovery.candidate import Found, Sighting
 from raftcluster.hosts.discovery.keepalived_lines import KeepalivedLines, Read
 from raftcluster.hosts.discovery.provider import Inquiry
+from raftcluster.transport import sockets
 
 NAME: Final = "keepalived"
 CONF: Final = "/etc/keepalived/keepalived.conf"
@@ -26,7 +27,7 @@ class VrrpInstance:
     name: str
     origin: str
     source: str = ""
-    """The value of `unicast_src_ip`, which is the local host's address."""
+    """The value of `unicast_src_ip`, which is the local host's address. The setting is optional."""
     peers: list[str] = field(default_factory=list)
     """The addresses in `unicast_peer`. Empty if the instance uses multicast."""
 
@@ -35,7 +36,7 @@ class Keepalived:
     """Discovery provider for keepalived. Evaluates includes and conditionals as keepalived would on this host."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return the unicast peers, plus this host if `unicast_src_ip` is set.
+        """Return this host and its unicast peers.
 
         Raises `Refusal` or `MissingPrivilege` if the configuration is malformed or unreadable.
         """
@@ -53,10 +54,19 @@ class Keepalived:
             if not each.peers:
                 remarks.append(f"vrrp_instance {each.name} has no unicast_peer: with multicast no peers are configured")
                 continue
-            own = [("unicast_src_ip", each.source)] if each.source else []
+            own = _own_address(each)
+            if not own:
+                remarks.append(f"vrrp_instance {each.name} has no route to its peers, so this host is not listed")
             for word, address in [*own, *(("unicast_peer", peer) for peer in each.peers)]:
                 sightings.append(Sighting(NAME, f"{each.origin}, {word} of {each.name}", addresses=(address,)))
         return Found(tuple(sightings), tuple(remarks))
+
+
+def _own_address(instance: VrrpInstance) -> list[tuple[str, str]]:
+    """Return the address from which this host reaches its peers, if any, after a label that says how it is known."""
+    if instance.source:
+        return [("unicast_src_ip", instance.source)]
+    return [("local address", source) for source in map(sockets.source, instance.peers) if source][:1]
 
 
 def vrrp_instances(path: str, read: Read, id: str) -> list[VrrpInstance]:

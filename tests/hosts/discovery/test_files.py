@@ -17,6 +17,7 @@ from raftcluster.hosts.discovery.keepalived import Keepalived, vrrp_instances
 from raftcluster.hosts.discovery.pacemaker import Pacemaker, conf_nodes
 from raftcluster.hosts.discovery.provider import Inquiry, Provider, Site
 from raftcluster.internal import limits
+from raftcluster.transport import sockets
 
 COROSYNC = """
 # three hosts, the second with two links
@@ -145,11 +146,34 @@ def test_keepalived_conditionals_are_evaluated_for_each_host() -> None:
         assert (outer.name, outer.peers) == ("OUT", [])
 
 
-def test_keepalived_peers_are_read_from_included_files(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("setting", "routes", "own"),
+    [
+        ("", {"10.77.0.2": "10.77.0.1", "10.77.0.3": "10.77.0.1"}, ["10.77.0.1"]),
+        ("", {"10.77.0.3": "10.77.0.1"}, ["10.77.0.1"]),
+        ("unicast_src_ip 10.77.0.11", {"10.77.0.2": "10.77.0.1"}, ["10.77.0.11"]),
+        ("", {}, []),
+    ],
+)
+def test_keepalived_lists_the_local_host_before_its_peers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setting: str, routes: dict[str, str], own: list[str]
+) -> None:
+    monkeypatch.setattr(sockets, "source", lambda peer: routes.get(peer, ""))
+    text = f"vrrp_instance A {{\n{setting}\nunicast_peer {{\n10.77.0.2\n10.77.0.3\n}}\n}}\n"
+    said = found(Keepalived(), tmp_path, {"/etc/keepalived/keepalived.conf": text})
+    assert [each.addresses[0] for each in said.sightings] == [*own, "10.77.0.2", "10.77.0.3"]
+    assert any("this host is not listed" in each for each in said.remarks) == (not own)
+
+
+def test_keepalived_peers_are_read_from_included_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sockets, "source", lambda peer: "10.77.0.9")
     files = {"/etc/keepalived/keepalived.conf": KEEPALIVED, "/etc/keepalived/conf.d/in.conf": KEEPALIVED_IN}
     said = found(Keepalived(), tmp_path, files)
     assert ("10.77.0.3",) in [each.addresses for each in said.sightings]
-    assert {each.origin for each in said.sightings} == {"/etc/keepalived/conf.d/in.conf, unicast_peer of IN"}
+    assert {each.origin for each in said.sightings} == {
+        "/etc/keepalived/conf.d/in.conf, local address of IN",
+        "/etc/keepalived/conf.d/in.conf, unicast_peer of IN",
+    }
     assert said.remarks == ("vrrp_instance OUT has no unicast_peer: with multicast no peers are configured",)
 
 
