@@ -40,6 +40,7 @@ _BIND_ADDRESS_NO_PORT: Final = 24
 It leaves the choice of the source port to `connect`, as for an unbound socket.
 """
 _LISTENING: Final = "0A"
+_GLOBAL_SCOPE: Final = "00"
 _ROUND_TRIPS: Final = Struct("=68xI76xI")
 """Extracts `tcpi_rtt` and `tcpi_min_rtt`, in microseconds, from Linux's `struct tcp_info`."""
 _WINDOW_PROBES: Final = Struct("=4xB19xI")
@@ -214,6 +215,16 @@ def listeners(port: int) -> int:
         with contextlib.suppress(OSError):  # A kernel without IPv6 lacks the second file.
             rows += map(str.split, Path("/proc/thread-self/net", name).read_text().splitlines())
     return sum(row[1].endswith(f":{port:04X}") and row[3] == _LISTENING for row in rows)
+
+
+def has_only_ipv6() -> bool:
+    """Return True if this thread's network namespace has a global IPv6 address, and no IPv4 route (proc_net(5))."""
+    try:
+        routes = Path("/proc/thread-self/net/route").read_text().splitlines()[1:]
+        own = Path("/proc/thread-self/net/if_inet6").read_text().splitlines()
+    except OSError:  # A kernel without IPv6 lacks the second file.
+        return False
+    return not routes and any(row.split()[3] == _GLOBAL_SCOPE for row in own)
 
 
 def abort(sock: Socket) -> None:

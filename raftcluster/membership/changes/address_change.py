@@ -97,7 +97,10 @@ def _default_advertise(old_listen: Address, old_advertise: Address, new_listen: 
 
 
 def listening_for(listen: Address, advertised_host: str) -> Address:
-    """Return `listen`, replacing the IPv4 wildcard with the IPv6 one if `advertised_host` has only IPv6 addresses.
+    """Return `listen`, replacing the IPv4 wildcard with the IPv6 one if this host or its name has only IPv6 addresses.
+
+    The name alone does not tell, because Debian maps a host's own name to 127.0.1.1. A host that has both families
+    stays on IPv4: members would prefer IPv6, and might then connect from addresses that their names do not have.
 
     May block on a DNS lookup.
     """
@@ -105,7 +108,7 @@ def listening_for(listen: Address, advertised_host: str) -> Address:
     if host != "0.0.0.0":
         return listen
     addresses = sockets.addresses(advertised_host)
-    if addresses and all(":" in address for address in addresses):
+    if sockets.has_only_ipv6() or (addresses and all(":" in address for address in addresses)):
         return "::", port
     return listen
 

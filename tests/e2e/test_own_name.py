@@ -1,0 +1,63 @@
+"""Members that know each other by name, on hosts that resolve their own names to 127.0.1.1, as Debian arranges."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from raftcluster.storage.directory import DataDirectory
+from tests.e2e.hosts import LINK, Hosts, ip
+from tests.e2e.node import PORT, RaftNode, settle
+
+pytestmark = pytest.mark.nightly
+
+
+@pytest.fixture
+def pair():
+    """Two hosts without a name server. Each has its own /etc/hosts, which `write_names` fills."""
+    with Hosts(2) as hosts, ExitStack() as undo:
+        for number in hosts.numbers:
+            folder = Path("/etc/netns", hosts.namespace(number))
+            folder.mkdir(parents=True)
+            undo.callback(shutil.rmtree, folder)
+            (folder / "resolv.conf").touch()
+            (folder / "hosts").touch()
+        yield hosts
+
+
+def write_names(hosts, addresses):
+    """Give each host Debian's line for itself, and the other hosts' names at `addresses`, which are by host number."""
+    for number in hosts.numbers:
+        lines = [f"{address} mx{each}.test\n" for each, address in {**addresses, number: "127.0.1.1"}.items()]
+        Path("/etc/netns", hosts.namespace(number), "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+
+
+def form(first, second, undo):
+    first.output_of("init", "--name", "e2e", "--lab", "--node", "mx1.test")
+    undo.callback(first.stop)
+    first.serve()
+    token = first.output_of("invite", "mx2.test")
+    second.output_of("join", f"mx1.test:{PORT}", "--node", "mx2.test", stdin=token)
+    undo.callback(second.stop)
+    second.serve()
+    settle([first.directory, second.directory])
+
+
+@pytest.mark.parametrize(
+    ("families", "listen"), [({6}, "::"), ({4}, "0.0.0.0"), ({4, 6}, "0.0.0.0")], ids=["IPv6", "IPv4", "both"]
+)
+def test_cluster_forms_in_the_address_family_that_the_hosts_have(pair, tmp_path, families, listen):
+    for number in pair.numbers:
+        ip("-n", pair.namespace(number), "address", "add", f"fd00:77::{number}/64", "dev", LINK, "nodad")
+        if 4 not in families:
+            ip("-4", "-n", pair.namespace(number), "address", "flush", "dev", LINK)
+        if 6 not in families:
+            pair.run(number, "sh", "-c", "echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6").check_returncode()
+    write_names(pair, {each: pair.address(each) if 4 in families else f"fd00:77::{each}" for each in pair.numbers})
+    nodes = [RaftNode(pair, number, tmp_path) for number in pair.numbers]
+    with ExitStack() as undo:
+        form(*nodes, undo)
+        assert [DataDirectory.look(each.directory).read_node()["listen"] for each in nodes] == [[listen, PORT]] * 2
