@@ -1,7 +1,8 @@
 """Resolves the members' host names, and remembers the answers, so that the members find each other while DNS is down.
 
-The name always comes first: each use starts a lookup, and each answer replaces the last one, even if it arrives late. A
-stale address does no harm, because a peer is identified by its certificate.
+The name always comes first: each use starts a lookup, and each answer replaces the last one of its address family, even
+if it arrives late. A stale address does no harm to a dial, because a peer is identified by its certificate. The
+firewall and the greylist get the members' addresses from here too.
 
 A lookup cannot be interrupted, and a silent name server blocks it for longer than a whole dial may take. So lookups run
 on their own threads, at most one for each name.
@@ -14,6 +15,7 @@ import time
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final
 
 from raftcluster.internal.arguments import is_address
@@ -82,7 +84,14 @@ class MemberResolver:
 
     def _look_up(self, host: str) -> bool:
         deadline = time.monotonic() + ANSWER_SECONDS
-        self._known[host] = sockets.look_up(host)
+        found = sockets.look_up(host)
+        # glibc reports success if only one of its A and AAAA queries is answered. So a family that is missing from the
+        # answer is kept, until a query for it alone shows that its records are gone.
+        versions = {ip_address(each).version for each in found}
+        missing = [each for each in self._known.get(host, []) if ip_address(each).version not in versions]
+        self._known[host] = [*found, *missing]
+        if missing and sockets.lacks_family(host, ip_address(missing[0]).version):
+            self._known[host] = found
         return time.monotonic() < deadline
 
 

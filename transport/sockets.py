@@ -162,8 +162,10 @@ def _connect(
     resolve: Resolve | None = None,
 ) -> Socket:
     name, port = address
-    hosts = resolve(name) if resolve else [name]
-    targets = [target for host in hosts for target in _resolve((host, port), type=kind)]
+    targets = [] if resolve else _resolve(address, type=kind)
+    for host in resolve(name) if resolve else ():
+        with contextlib.suppress(socket.gaierror):  # The interface of a remembered link-local address may be gone.
+            targets += _resolve((host, port), type=kind)
     attempts = [(*each, local) for each in targets for local in origins(origin, each[3][0], resolve)]
     for left, (family, _, protocol, resolved, local) in zip(range(len(attempts), 0, -1), attempts, strict=True):
         sock = None
@@ -317,6 +319,15 @@ def look_up(host: str) -> list[str]:
     """Return the IP addresses of a host in the order in which to dial them. Blocks on DNS, and raises `OSError`."""
     # `getnameinfo` keeps the interface of a link-local address.
     return [socket.getnameinfo(resolved, socket.NI_NUMERICHOST)[0] for _, _, _, resolved in _resolve((host, 1))]
+
+
+def lacks_family(host: str, version: int) -> bool:
+    """Return True if `host` is known to have no address of this IP version, and False if in doubt. Blocks on DNS."""
+    try:
+        socket.getaddrinfo(host, 1, family=socket.AF_INET if version == 4 else socket.AF_INET6)
+    except OSError as error:
+        return error.errno in (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
+    return False
 
 
 def name_of(address: str) -> str:

@@ -19,7 +19,8 @@ from raftcluster.membership.teardown.tombstone import archives
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
-from raftcluster.transport.ports import Address, Links
+from raftcluster.transport.mesh import Mesh
+from raftcluster.transport.ports import Address
 
 FORMER_DAYS: Final = 90
 """Days for which members of a destroyed cluster are still admitted, so that they can fetch its tombstone.
@@ -30,7 +31,7 @@ No certificate is valid for longer than this.
 
 def firewall_reconciler(
     host: Host,
-    links: Links,
+    mesh: Mesh,
     directory: DataDirectory,
     facts: dict[str, Any],
     keystore: Keystore,
@@ -59,13 +60,18 @@ def firewall_reconciler(
         recorded_hosts = {each.host for each in others}
         return WantedRules(
             members={each.node_id: each.host for each in others},
-            links={peer: host_of(link.address) for peer, link in links.links().items()},
+            links={peer: host_of(link.address) for peer, link in mesh.links().items()},
             invited=_invited_hosts(view, invitations),
             former=_former_hosts(directory) | {former for former, _ in given_up(view).values()},
             moved=frozenset(current_hosts - recorded_hosts),
             listed=frozenset(listed for listed, _ in roster.hosts.values()) if roster else frozenset(),
             joined_from=_joined_from(others, invitations),
         )
+
+    def resolve(name: str) -> list[str]:
+        # Only a member stays admitted at its last known addresses when its name no longer resolves.
+        is_member = any(peer.address[0] == name for peer in mesh.peers.values())
+        return mesh.resolver.addresses(name, is_patient=True) if is_member else sockets.addresses(name)
 
     _, port = facts["listen"]
     reconciler = FirewallReconciler(
@@ -74,7 +80,7 @@ def firewall_reconciler(
         port,
         wanted_rules,
         recorder.note,
-        AddressCache(sockets.addresses),
+        AddressCache(resolve),
         nft=nft,
     )
     peer_hosts = {}

@@ -11,6 +11,7 @@ import pytest
 from raftcluster.storage.directory import DataDirectory
 from tests.e2e.hosts import LINK, Hosts, ip
 from tests.e2e.node import PORT, RaftNode, settle
+from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.nightly
 
@@ -61,3 +62,21 @@ def test_cluster_forms_in_the_address_family_that_the_hosts_have(pair, tmp_path,
     with ExitStack() as undo:
         form(*nodes, undo)
         assert [DataDirectory.look(each.directory).read_node()["listen"] for each in nodes] == [[listen, PORT]] * 2
+
+
+def test_members_mail_is_exempt_after_a_restart_without_its_name(pair, tmp_path):
+    write_names(pair, {each: pair.address(each) for each in pair.numbers})
+    first, second = (RaftNode(pair, number, tmp_path) for number in pair.numbers)
+
+    def rule():
+        return first.explain(pair.address(2), "ann@far.test", "box@example.test")["rule"]
+
+    with ExitStack() as undo:
+        form(first, second, undo)
+        eventually(lambda: rule() == "member")
+        eventually(lambda: "mx2.test" in DataDirectory.look(first.directory).read_node().get("known_addresses", ()))
+
+        first.kill()
+        write_names(pair, {})
+        first.serve()
+        eventually(lambda: rule() == "member")

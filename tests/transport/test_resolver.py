@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 
 import pytest
@@ -30,6 +31,24 @@ def test_failed_lookup_keeps_the_last_known_address():
     assert names.addresses("a..b") == OLD
     assert names.addresses("c..d") == []
     assert names.check(["a..b", "localhost"]) == {"a..b"}
+
+
+@pytest.mark.parametrize(("answered", "missing"), [("2001:db8::2", "192.0.2.1"), ("192.0.2.2", "2001:db8::1")])
+@pytest.mark.parametrize(
+    ("error", "is_kept"), [(socket.EAI_AGAIN, True), (socket.EAI_NODATA, False), (socket.EAI_NONAME, False)]
+)
+def test_address_family_is_forgotten_only_if_the_name_server_denies_it(monkeypatch, answered, missing, error, is_kept):
+    real = socket.getaddrinfo
+
+    def answer_one_family(host, port, family=socket.AF_UNSPEC, **options):
+        found = real(answered, port, **options)
+        if family not in (socket.AF_UNSPEC, found[0][0]):
+            raise socket.gaierror(error, "no address")
+        return found
+
+    monkeypatch.setattr(socket, "getaddrinfo", answer_one_family)
+    names = MemberResolver({"mx1.test": ["2001:db8::1", "192.0.2.1"]})
+    assert names.addresses("mx1.test") == ([answered, missing] if is_kept else [answered])
 
 
 def test_ip_address_is_not_stored():

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from raftcluster.transport import sockets
+from tests.support.helpers import NEVER_SECONDS
 
 
 def test_dial_skips_an_unsupported_address_family(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -50,3 +51,14 @@ def test_name_of_an_address_must_lead_back_to_the_same_host(
     monkeypatch.setattr(sockets, "addresses", lambda host: [forward])
     monkeypatch.setattr(sockets, "is_local", lambda address: is_local)
     assert sockets.name_of("192.0.2.1") == name
+
+
+def test_dial_skips_a_link_local_address_whose_interface_is_gone() -> None:
+    stale = "fe80::1%gone0"
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = ("mx2.test", int(listener.getsockname()[1]))
+        deadline = time.monotonic() + NEVER_SECONDS
+        with sockets.dial(address, deadline, lambda sock: None, resolve=lambda host: [stale, "127.0.0.1"]) as dialled:
+            assert dialled.getpeername() == listener.getsockname()
+        with pytest.raises(OSError, match=r"cannot look up mx2\.test"):
+            sockets.dial(address, deadline, lambda sock: None, resolve=lambda host: [stale])

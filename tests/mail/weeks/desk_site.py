@@ -7,7 +7,8 @@ import json
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
 from itertools import count
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -143,12 +144,20 @@ class DeskSite:
 
 def pretend_member_address(patch: pytest.MonkeyPatch) -> None:
     """Have the greylist, and nothing that connects, find `MEMBER` for a member's host. Loopback is never exempt."""
-    look_up = sockets.addresses
 
-    def addresses(host: str) -> list[str]:
-        return [MEMBER] if threading.current_thread().name == "raftcluster-member-addresses" else look_up(host)
+    def replace_lookup(owner: Any) -> None:
+        look_up = owner.addresses
 
-    patch.setattr(sockets, "addresses", addresses)
+        def addresses(*arguments: Any, **options: Any) -> list[str]:
+            is_greylist = threading.current_thread().name == "raftcluster-member-addresses"
+            return [MEMBER] if is_greylist else look_up(*arguments, **options)
+
+        patch.setattr(owner, "addresses", addresses)
+
+    # The compared weeks also run on releases, whose greylist asks `sockets`. The early ones have no resolver.
+    replace_lookup(sockets)
+    with suppress(ModuleNotFoundError):
+        replace_lookup(import_module("raftcluster.transport.resolver").MemberResolver)
 
 
 @contextmanager

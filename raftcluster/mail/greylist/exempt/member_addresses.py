@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import ipaddress
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final
 
 from raftcluster.extension import NodeContext
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.transport import sockets
 
 LOOK_UP_SECONDS: Final = 300.0
 """Interval at which the members' host names are resolved. They are also resolved when the set of names changes."""
@@ -29,7 +28,8 @@ class MemberAddressWatcher(Background):
         super().__init__("member-addresses", postpone_seconds=RETRY_SECONDS, close_seconds=1.0)
         self._context = context
         self._on_change = on_change
-        self._known: dict[str, list[str]] = {}
+        self._resolver = context._resolver  # noqa: SLF001 - It is no part of the public API.
+        self._hosts: set[str] = set()
         self._look_up_at = 0.0
         # By id, for each member that has connected: True unless it is an arbiter.
         self._is_mail_host: dict[str, bool] = {}
@@ -40,15 +40,16 @@ class MemberAddressWatcher(Background):
         for peer, link in self._context.links.links().items():
             self._is_mail_host[peer] = not link.hello.get("arbiter")
         hosts = {member.host for member in others if self._is_mail_host.get(member.node_id)}
-        if hosts != self._known.keys() or time.monotonic() >= self._look_up_at:
+        if hosts != self._hosts or time.monotonic() >= self._look_up_at:
             self._look_up_at = time.monotonic() + LOOK_UP_SECONDS
             self._look_up(hosts)
         if any(member.node_id not in self._is_mail_host for member in others):
             return RETRY_SECONDS
         return self._look_up_at - time.monotonic()
 
-    def _look_up(self, hosts: Iterable[str]) -> None:
-        self._known = {host: sockets.addresses(host) or self._known.get(host, []) for host in hosts}
-        found = (each for addresses in self._known.values() for each in addresses)
+    def _look_up(self, hosts: set[str]) -> None:
+        self._hosts = hosts
+        # Postfix reports a link-local client without its interface.
+        found = [each.partition("%")[0] for host in hosts for each in self._resolver.addresses(host, is_patient=True)]
         # A member at a loopback address is behind a tunnel, and mail from there may come through any local proxy.
         self._on_change(frozenset(each for each in found if not ipaddress.ip_address(each).is_loopback))
