@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
@@ -80,3 +81,23 @@ def test_members_mail_is_exempt_after_a_restart_without_its_name(pair, tmp_path)
         write_names(pair, {})
         first.serve()
         eventually(lambda: rule() == "member")
+
+
+def test_firewall_keeps_the_ipv4_address_of_a_member_while_only_its_ipv6_address_resolves(pair, tmp_path):
+    write_names(pair, {each: pair.address(each) for each in pair.numbers})
+    first, second = (RaftNode(pair, number, tmp_path) for number in pair.numbers)
+
+    def admitted():
+        return json.loads(first.command("status", "--json").stdout or "{}").get("firewall", {}).get("members", [])
+
+    with ExitStack() as undo:
+        form(first, second, undo)
+        eventually(lambda: "mx2.test" in DataDirectory.look(first.directory).read_node().get("known_addresses", ()))
+        second.kill()  # A link would get its address admitted in any case.
+        first.kill()
+
+        # The query for IPv4 alone goes on to the name server, which does not answer.
+        write_names(pair, {2: "fd00:77::2"})
+        first.launch()
+        eventually(lambda: "fd00:77::2" in admitted())
+        assert pair.address(2) in admitted()
