@@ -72,7 +72,7 @@ class ClusterTime:
 
         `boot` and `wall` return this host's clocks in milliseconds. Tests turn guards off with `disabled`.
         """
-        self._boot = boot
+        self.boot = boot
         self.wall = wall
         self._disabled = frozenset(disabled)
         # Cluster time at `_recorded_at`, or None until this node learns the time.
@@ -111,7 +111,7 @@ class ClusterTime:
         """Called with the downtime in milliseconds when a restarted leader leaves that downtime out of cluster time."""
 
     def _elapsed(self) -> float:
-        return self._boot() - self._recorded_at
+        return self.boot() - self._recorded_at
 
     def _extrapolate(self) -> float:
         """Return the last recorded cluster time plus the time elapsed since then.
@@ -126,7 +126,7 @@ class ClusterTime:
 
     def _set_time(self, time: float, term: int) -> None:
         self._time = min(time, CEILING_MS)
-        self._recorded_at = self._boot()
+        self._recorded_at = self.boot()
         self._term = term
         self.awaits_log = False
 
@@ -159,7 +159,7 @@ class ClusterTime:
 
     def note_clocks(self, peer: str, term: int, wall: float, known: Known | None) -> None:
         """Record the wall clock and the estimate that `peer` sent when it acknowledged an append of `term`."""
-        self._peer_clocks[peer] = _PeerClocks(wall, self._boot(), term, known)
+        self._peer_clocks[peer] = _PeerClocks(wall, self.boot(), term, known)
 
     def stamp(self, term: int, last: float, voters: Collection[str], me: str) -> float | None:
         """Return the stamp for an entry of `term`, or None while the time is unknown. Also adjusts the rate.
@@ -213,7 +213,7 @@ class ClusterTime:
 
     def _peer_walls(self, term: int) -> dict[str, float]:
         """Return the peers' wall clocks extrapolated to now, including those of non-voters."""
-        return {peer: clocks.wall + self._boot() - clocks.received_at for peer, clocks in self._fresh(term).items()}
+        return {peer: clocks.wall + self.boot() - clocks.received_at for peer, clocks in self._fresh(term).items()}
 
     def _confirmed(self, median: float, time: float, term: int) -> float | None:
         """Return the target time for steering, given the current cluster `time`. The target is at most `median`.
@@ -230,7 +230,7 @@ class ClusterTime:
 
     def _fresh(self, term: int) -> dict[str, _PeerClocks]:
         """Return the clock readings of the peers that have recently answered in `term`."""
-        now = self._boot()
+        now = self.boot()
         return {
             peer: clocks
             for peer, clocks in self._peer_clocks.items()
@@ -242,7 +242,7 @@ class ClusterTime:
 
     def _median(self, term: int, voters: Collection[str], me: str) -> float | None:
         """Return the lower median of a quorum's wall clocks, this host's included, or None without a quorum."""
-        now = self._boot()
+        now = self.boot()
         walls = [self.wall()]
         for clocks in self._fresh_voters(term, voters, me):
             walls.append(clocks.wall + (now - clocks.received_at))
@@ -255,7 +255,7 @@ class ClusterTime:
         median = self._median(term, voters, me)
         if median is None:
             return False
-        now = self._boot()
+        now = self.boot()
         estimates = [
             (clocks.known.term, clocks.known.time + (now - clocks.received_at))
             for clocks in self._fresh_voters(term, voters, me)

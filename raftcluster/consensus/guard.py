@@ -604,7 +604,7 @@ class Guard:
             self._confirmed_term = self._engine.term
             self._sent.clear()
             self._confirmed.clear()
-        self._sent[peer].append((sequence, self._now()))
+        self._sent[peer].append((sequence, self._boot_seconds()))
 
     def _record_answered(self, peer: str, sequence: int) -> None:
         """Record that `peer` answered the append with this sequence number.
@@ -630,13 +630,17 @@ class Guard:
         engine = self._engine
         if not engine.has_committed_in_term():
             return float("inf")
-        now = self._now()
+        now = self._boot_seconds()
         confirmed = self._confirmed if self._confirmed_term == engine.term else {}
         times = [confirmed.get(peer, NEVER) for peer in engine.others]
         times.append(now)
         times.sort(reverse=True)
         confirmed_by_quorum = times[len(times) // 2]
         return now - confirmed_by_quorum
+
+    def _boot_seconds(self) -> float:
+        """Return the time by which a confirmation ages. Unlike `_now`, it keeps running while the host is suspended."""
+        return self._clock.boot() / 1000
 
     def is_waiting_for_own_disk(self) -> bool:
         """Return True if a majority of the voters has acknowledged entries that are not yet durable on this leader."""

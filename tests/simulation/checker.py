@@ -27,6 +27,9 @@ from tests.simulation.services.quarantine import QuarantineChecker
 from tests.simulation.timekeeping import ClusterTimeChecker, TimeMetadata
 from tests.support.memory_storage import MemoryDisk
 
+LATE_SECONDS = 0.05
+"""The delay from which a message could make a bounded read wrong."""
+
 
 class ObservedProcess(Protocol):
     """A process, as the checker sees it."""
@@ -85,6 +88,7 @@ class Checker:
         self._scheduler, self._processes = scheduler, processes
         self.violations: list[str] = []
         self.reference = Reference(machines, founders, ring, self._on_command)
+        self.on_late_message: Callable[[str], None] = lambda name: None
         self.time = ClusterTimeChecker(self.violate)
         self.greylist = GreylistChecker(self.violate)
         self.leases = LeaseChecker(self.violate, lambda: scheduler.time, self.time.timeline_position)
@@ -231,6 +235,11 @@ class Checker:
                 self.time.on_append(process.name, term, note, now)
         elif engine.is_leader and term == engine.term:
             self.time.on_time_reply(process.name, peer, term, note, now)
+
+    def after_receive(self, process: ObservedProcess, note: object) -> None:
+        """Call `on_late_message` if the process has just handled a message that was delayed."""
+        if isinstance(note, TimeMetadata) and self._scheduler.time - note.sent > LATE_SECONDS:
+            self.on_late_message(process.name)
 
     def _track_leader_time(self, process: ObservedProcess) -> None:
         replica, now = process.replica, self._scheduler.time

@@ -345,6 +345,7 @@ class Process:
                 self.planned_stop.on_message(peer, message)
             else:
                 self.run(partial(self.replica.deliver, peer, message))
+                self.checker.after_receive(self, note)
             self.wake()
 
     def _send(self, peer: str, message: Message) -> bool:

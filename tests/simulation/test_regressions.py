@@ -247,6 +247,56 @@ def test_follower_state_keeps_aging_if_a_new_leader_sets_cluster_time_back(step_
     assert follower.queries.staleness() == pytest.approx(0.0, abs=0.001)
 
 
+def is_read_within(cluster: GuardedCluster, name: str, seconds: float) -> bool:
+    answers: list[bool] = []
+    cluster.nodes[name].queries.ask(lambda: answers.append(True), lambda _: answers.append(False), within=seconds)
+    return answers == [True]
+
+
+def test_resumed_leader_does_not_take_buffered_appends_for_recent() -> None:
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+
+    # n1 is paused. The first appends of its successor wait in its socket buffer.
+    cluster.elect("n2", ["n3"])
+    cluster.run_rounds(["n2", "n3"])
+    buffered = cluster.take_queued("n2", "n1")
+    cluster.run_rounds(["n2", "n3"], rounds=100)
+    cluster.take_queued("n2", "n1")
+
+    resumed = cluster.nodes["n1"]
+    for message in buffered:
+        resumed.deliver("n2", message)
+    resumed.step()
+    assert resumed.queries.staleness() < 2.0  # By the appends alone, it seems up to date.
+    assert not is_read_within(cluster, "n1", 2.0)
+
+    # After a round trip to the new leader, it answers such reads by itself.
+    cluster.run_rounds(THREE, rounds=30)
+    assert is_read_within(cluster, "n1", 2.0)
+
+
+def test_follower_vouches_for_its_age_for_as_long_as_it_hears_the_leader() -> None:
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE, rounds=5)
+    for _ in range(40):
+        cluster.run_rounds(THREE, rounds=10)
+        assert is_read_within(cluster, "n2", 1.5)
+
+
+def test_leader_ages_while_its_host_is_suspended() -> None:
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    assert is_read_within(cluster, "n1", 2.0)
+    clock = cluster.nodes["n1"].clock
+    resumed_at = clock.boot() + 60_000  # The monotonic clock has stood still.
+    clock.boot = lambda: resumed_at
+    assert not is_read_within(cluster, "n1", 2.0)
+
+
 def test_leader_stops_appending_entries_while_its_write_buffer_is_full() -> None:
     """When a slow disk had filled the overlay, the leader used to keep appending, including every retry."""
     cluster = GuardedCluster(["n1"])

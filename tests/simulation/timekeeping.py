@@ -125,11 +125,6 @@ class ClusterTimeChecker:
         if note.known is not None:
             self._answers[name, peer] = _Answer(term, now, note.sent, note.known)
 
-    def lateness(self, name: str) -> float:
-        """Return how far the cluster time of node `name` may lag because of message delay, in seconds."""
-        sample = self._samples.get(name)
-        return 0.0 if sample is None else sample.received - sample.sent
-
     def refresh_leader(self, name: str, term: int, now: float) -> bool:
         """Return whether `on_leader_start` was already called for leader `name` in `term`.
 

@@ -31,6 +31,7 @@ TOGETHER: Final = (1, 1, 1, 2, 5)
 OVERHEAD_BYTES: Final = 150
 """The size of an append beyond the commands of one operation, which is never split."""
 UNKNOWN: Final = [3]
+READ_BOUNDS: Final = (0.05, 0.3, 1.0, 3.0)
 
 
 class Client:
@@ -67,6 +68,7 @@ class Workload:
         """New clients keep coming, although everything is healed."""
         self.on_answer: Callable[[Process, bool], None] = lambda process, is_decided: None
         """Called for each attempt with the process, and with whether the result came in time."""
+        checker.on_late_message = self._read_after_late_message
         self._requests = Requests(scheduler, checker)
         self._lines = 0
         self._settings: tuple[int, Any] = (0, None)
@@ -297,27 +299,35 @@ class Workload:
     def bounded_read(self) -> None:
         """Read at a random node with a bound on staleness, and check that the result is no older than the bound.
 
-        The bound is in cluster time, which is late by the delay of a message.
+        The bound is in cluster time, which may run slower than true time by `RATE`.
         """
-        process, scheduler = self._pick(), self._scheduler
-        if process is None or process.replica is None:
+        process = self._pick()
+        if process is not None and process.replica is not None:
+            self._read_within(process, self._scheduler.random.choice(READ_BOUNDS))
+            process.wake()
+
+    def _read_after_late_message(self, name: str) -> None:
+        """Read with every bound at the moment when a node is most likely to be wrong about its age."""
+        for within in READ_BOUNDS:
+            self._read_within(self._processes[name], within)
+
+    def _read_within(self, process: Process, within: float) -> None:
+        replica, scheduler = process.replica, self._scheduler
+        if replica is None:
             return
-        replica, within = process.replica, scheduler.random.choice((0.05, 0.3, 1.0, 3.0))
 
         def on_readable() -> None:
             scheduler.counts["bounded reads"] += 1
-            late = self._checker.time.lateness(process.name)
-            since = scheduler.time - within * (1 + RATE) - late - SLACK
+            since = scheduler.time - within * (1 + RATE) - SLACK
             least = self._heights[bisect_left(self._heights, (since, 0)) - 1][1]
             found = count(replica.applier.tables("ledger"))
             if found < least:
                 self._checker.violate(
                     "bounded read",
-                    f"{process.name} shows {found} lines, {least} were known {within} s + {late:.3f} s before",
+                    f"{process.name} shows {found} lines, {least} were known {within} s before",
                 )
 
         process.run(lambda: replica.queries.ask(on_readable, lambda error: None, within=within))
-        process.wake()
 
     def read(self, process: Process | None = None) -> None:
         """A linearizable read of the ledger's length."""
