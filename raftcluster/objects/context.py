@@ -101,6 +101,7 @@ class Frame(ObjectRows):
     __slots__ = ("_calls", "_overflow", "has_snapshots", "pack_scalar")
 
     is_handle: ClassVar[bool] = False
+    _is_command: ClassVar[bool] = True
 
     def __init__(self, tables: Any, time: int, packer: Callable[[Value], bytes] = pack) -> None:
         super().__init__(tables, time)
@@ -115,6 +116,9 @@ class Frame(ObjectRows):
 
     def writable(self, subject: str) -> ObjectRows:
         return self
+
+    def _has_fixed_pages(self) -> bool:
+        return self._is_command and not self.has_snapshots
 
     def run(self, method: Function, owner: Any, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
         """Call a method from within another one.
@@ -189,6 +193,8 @@ class ReadFrame(Frame):
     """The `Context` of `self` in a read. Like `Frame`, but also rejects writes."""
 
     __slots__ = ()
+
+    _is_command: ClassVar[bool] = False
 
     def writable(self, subject: str) -> ObjectRows:
         raise outside_command(subject)

@@ -15,6 +15,7 @@ from sortedcontainers import SortedList
 
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
+from raftcluster.objects.gaps import Gaps
 from raftcluster.objects.row_format import DUE_TIME_IN_ROW, EXPIRY, EXPIRY_IN_ROW, NEVER, ROWS
 
 PAGE_ROWS: Final = 250
@@ -38,7 +39,7 @@ class _Tally:
 
 
 class ExpiryIndex:
-    """The `RowIndex` of an object's rows, with a tally for each table that has been counted.
+    """The `RowIndex` of an object's rows, with a tally for each table that has been counted, and the gaps of scans.
 
     A tally is taken out while it changes. If the stack or the memory then runs out, it is lost rather than wrong.
     """
@@ -49,8 +50,16 @@ class ExpiryIndex:
         """Held during a count, because a command may read its tables from several threads."""
         self.progress = 0
         """The number of full pages of due rows that were read. If it has grown, an aborted count was not in vain."""
+        self.gaps: dict[bool, Gaps] = {}
+        """The gaps that commands (True) and reads (False) have found since the sweeps last caught up.
+
+        They are kept apart because a read's time may be ahead of the next command's, which then could not use them.
+        """
 
     def note(self, key: bytes, value: bytes) -> None:
+        if self.gaps and value:
+            for gaps in self.gaps.values():
+                gaps.exclude(key)
         prefix = key[: key.find(0) + 1]
         if tally := self._tallies.pop(prefix, None):
             if key in tally.by_key:

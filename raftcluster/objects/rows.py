@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.internal import limits
@@ -18,6 +18,7 @@ from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.machines.row_index import Index, row_index
 from raftcluster.machine import Tables
 from raftcluster.objects.expiries import ExpiryIndex
+from raftcluster.objects.gaps import Gaps
 from raftcluster.objects.keys import decode_key
 from raftcluster.objects.row_format import (
     AFTER_LASTING_ROWS,
@@ -78,6 +79,8 @@ class ObjectRows:
 
     __slots__ = ("_history", "_unwatched", "tables", "time")
 
+    _is_command: ClassVar[bool] = False
+
     def __init__(self, tables: Any, time: int) -> None:
         self.tables: Tables = tables
         """The stored tables. In a read they are only `ReadTables`, and the methods that write must not be called."""
@@ -102,17 +105,27 @@ class ObjectRows:
     def page(self, start: bytes, stop: bytes, limit: int) -> Page:
         """Return one page of the rows with start <= key < stop.
 
-        Scans up to `limit` rows, or fewer if they are large, and omits expired ones. A page may therefore be empty even
-        though it is not the last.
+        Scans up to `limit` rows, or fewer if they are large or a gap follows, and omits expired ones. A page may
+        therefore be empty even though it is not the last.
         """
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
-        rows, last_key = self._to_page(self.tables.scan(ROWS, start, stop, limit), limit)
-        return rows, None if last_key is None else last_key + b"\0"
+        gaps = self._gaps()
+        first, end = gaps.first_stretch(start, stop) if gaps else (start, stop)
+        examined, is_complete = _examined(self.tables.scan(ROWS, first, end, limit) if first < end else [], limit)
+        if not is_complete:
+            end = examined[-1][0] + b"\0"
+        return self._live_rows(first, end, examined), None if is_complete and end == stop else end
 
     def page_back(self, start: bytes, stop: bytes, limit: int) -> Page:
         """Like `page`, but scan backward from the end of the range, so that the last row comes first."""
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
-        return self._to_page(scan_back(self.tables, ROWS, start, stop, limit), limit)
+        gaps = self._gaps()
+        first, end = gaps.last_stretch(start, stop) if gaps else (start, stop)
+        examined, is_complete = _examined(scan_back(self.tables, ROWS, first, end, limit) if first < end else [], limit)
+        if not is_complete:
+            first = examined[-1][0]
+        rows = self._live_rows(first, end, examined[::-1])
+        return rows[::-1], None if is_complete and first == start else first
 
     def snapshot(self, spans: Iterator[Span], first: bytes, end: bytes, reverse: bool) -> Iterator[Span]:
         """Return the lazily read `spans` of a table, without the effect of writes that follow the first read."""
@@ -120,18 +133,29 @@ class ObjectRows:
             self._history = RowHistory()
         return self._history.snapshot(spans, first, end, reverse)
 
-    def _to_page(self, found: list[tuple[bytes, bytes]], limit: int) -> Page:
-        """Return the live rows of a scan that fit in a page, and the last key examined (None if no more follow)."""
-        rows = _cut_to_page(found)
+    def _live_rows(self, start: bytes, stop: bytes, stored: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Return the unexpired ones of all `stored` rows with start <= key < stop, and learn the gaps among them."""
         alive = []
-        for key, row in rows:
+        for key, row in stored:
             expiry, _, _ = HEAD.unpack_from(row)
             if not 0 < expiry <= self.time:
                 alive.append((key, row))
-        if len(rows) == len(found) < limit:
-            return alive, None
-        last_key, _ = rows[-1]
-        return alive, last_key
+        has_expired_rows = len(alive) < len(stored)
+        if (has_expired_rows or not stored) and (gaps := self._gaps(create=has_expired_rows)):
+            gaps.learn(start, stop, stored, self.time)
+        return alive
+
+    def _gaps(self, *, create: bool = False) -> Gaps | None:
+        """Return the gaps that a scan may skip now, or None if there are none."""
+        index = row_index(self.tables, ROWS, ExpiryIndex)
+        if index is None or not (index.gaps or create) or self._has_fixed_pages():
+            return None
+        gaps = index.gaps.setdefault(self._is_command, Gaps()) if create else index.gaps.get(self._is_command)
+        return gaps if gaps is not None and gaps.since <= self.time else None
+
+    def _has_fixed_pages(self) -> bool:
+        """Return whether a result may depend on where a page ends, which must then be the same on all nodes."""
+        return False
 
     def count(self, prefix: bytes) -> int:
         """Return the number of a table's unexpired rows."""
@@ -248,7 +272,10 @@ class ObjectRows:
             else:
                 prefix = key[: key.index(0) + 1]
                 self.write(prefix, key, None)
-        return len(due) == OBJECT_SWEEP_ROWS
+        has_more = len(due) == OBJECT_SWEEP_ROWS
+        if not has_more and (index := row_index(self.tables, ROWS, ExpiryIndex)):
+            index.gaps.clear()  # They are empty now, and each later write into one would split it.
+        return has_more
 
     @contextmanager
     def savepoint(self) -> Iterator[None]:
@@ -338,6 +365,12 @@ class _UndoableTables:
 
 def _with_due_time(row: bytes, due: bytes) -> bytes:
     return row[: DUE_TIME_IN_ROW.start] + due + row[DUE_TIME_IN_ROW.stop :]
+
+
+def _examined(found: list[tuple[bytes, bytes]], limit: int) -> tuple[list[tuple[bytes, bytes]], bool]:
+    """Return the rows of a scan for `limit` rows that fit in a page, and whether its range has no others."""
+    rows = _cut_to_page(found)
+    return rows, len(rows) == len(found) < limit
 
 
 def _cut_to_page(rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:

@@ -1,6 +1,8 @@
-"""Commands that count expiring rows, during a rolling upgrade of real processes of release 0.8.1."""
+"""Commands that count and scan expiring rows, during a rolling upgrade of real processes."""
 
 import random
+
+import pytest
 
 from tests.e2e.member_process import socket_of
 from tests.support.checkout import ROOT
@@ -13,7 +15,8 @@ def launch(node, version):
     node.do("add_expiring_rows")
 
 
-def test_old_and_new_nodes_count_expiring_rows_alike(nodes, installed):
+@pytest.mark.parametrize("release", [pytest.param("0.8.1", marks=pytest.mark.nightly(part="releases")), "0.9.1"])
+def test_old_and_new_nodes_count_and_scan_expiring_rows_alike(nodes, installed, release):
     mx1, mx2, _ = nodes
     draw = random.Random(SEED)
 
@@ -24,10 +27,10 @@ def test_old_and_new_nodes_count_expiring_rows_alike(nodes, installed):
             assert "undone" in answer["error"][1] if is_rejected else answer["value"] > 500
         mx1.do("verify")
 
-    launch(mx1, installed("0.8.1"))
+    launch(mx1, installed(release))
     mx1.do("init")
     mx1.do("open")
-    launch(mx2, installed("0.8.1"))
+    launch(mx2, installed(release))
     mx2.do("join", mx1.port, mx1.do("call", "members.invite", mx2.name))
     mx2.do("open")
     mx2.wait_for_voters(2)
