@@ -32,7 +32,10 @@ class _Indicator(NamedTuple):
 
     name: bytes
     value: bytes
-    """Pattern to search for in the unfolded value."""
+    """Pattern to search for in the unfolded value.
+
+    If it has a group, then that group is shown instead of the whole value, and a match without it is skipped.
+    """
     is_malware: bool = False
     lacks_score: bool = False
     """Whether the field only says that the mail is spam, so that the score is added from another field."""
@@ -43,6 +46,11 @@ _SYMBOL: Final = (
     rb"(?:\([-\d.]{1,9}\)\[[^]]{1,100}\])?"
 )
 """Matches a virus scanner's finding among the symbols of rspamd, SpamAssassin or amavis, but not `CLAM_VIRUS_FAIL`."""
+_OPTIONS: Final = rb"\([-\d.]{1,9}\) ?\[[^][]*\]"
+"""Matches the score and the options of an rspamd symbol. The options repeat addresses and domains of the mail.
+
+A match ends at the first bracket of either kind, so a sender cannot stretch it over the next symbol.
+"""
 
 _INDICATORS: Final = (
     _Indicator(rb"X-Virus-Status", rb"^(?:infected|yes|virus)", is_malware=True),  # ClamAV's milter, and clamassassin
@@ -51,7 +59,7 @@ _INDICATORS: Final = (
     _Indicator(rb"X-Virus", rb"^(?!(?:clean|no|none|ok|false|unknown|failed)(?![\w.-]))\S", is_malware=True),
     _Indicator(rb"X-Spam-Virus|X-Virus-Flag|X-Virus-Found|X-Virus-Infected", rb"^(?:yes|true)", is_malware=True),
     _Indicator(rb"X-[\w-]{0,60}MailScanner", rb"^found to be infected", is_malware=True),
-    _Indicator(rb"X-Spamd-Result|X-Spam-Status|X-Rspamd-Report", _SYMBOL, is_malware=True),
+    _Indicator(rb"X-Spamd-Result|X-Spam-Status|X-Rspamd-Report", rb"%b|(%b)" % (_OPTIONS, _SYMBOL), is_malware=True),
     _Indicator(rb"X-Amavis-Alert", rb"^banned"),
     _Indicator(rb"X-Spam-Status", rb"^yes"),  # SpamAssassin, amavis and rspamd
     _Indicator(rb"X-Spamd-Result", rb"^\w+: true"),
@@ -81,8 +89,8 @@ def read_verdict(message: bytes) -> FilterVerdict:
         value_end = _FIELD_END.search(message, field.end(), last)
         value = b" ".join(message[field.end() : value_end.start() if value_end else last].split())
         for rank, (name, pattern) in enumerate(_PATTERNS):
-            if rank not in by_rank and name.fullmatch(field[1]) and (found := pattern.search(value)):
-                by_rank[rank] = field[1] + b": " + (found[0] if _INDICATORS[rank].value is _SYMBOL else value)
+            if rank not in by_rank and name.fullmatch(field[1]) and (shown := _finding(pattern, value)):
+                by_rank[rank] = field[1] + b": " + shown
                 break
     if not by_rank:
         return FilterVerdict("", malware=False)
@@ -90,3 +98,9 @@ def read_verdict(message: bytes) -> FilterVerdict:
     if _INDICATORS[rank].lacks_score and (score := by_rank.get(len(_INDICATORS) - 1)):
         why += b"; " + score.partition(b";")[0]
     return FilterVerdict(why.decode("utf-8", "replace")[:WHY_CHARACTERS], _INDICATORS[rank].is_malware)
+
+
+def _finding(pattern: re.Pattern[bytes], value: bytes) -> bytes:
+    """Return what to show of a field's value, or nothing if the indicator's pattern does not flag it."""
+    findings = (match[1] if pattern.groups else value for match in pattern.finditer(value))
+    return next(filter(None, findings), b"")

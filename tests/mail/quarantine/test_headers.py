@@ -104,6 +104,30 @@ def test_virus_name_is_extracted_from_the_scanner_header() -> None:
     assert read_verdict(amavis) == ("X-Spam-Status: AV:Test.Phish.7", True)
 
 
+@pytest.mark.parametrize("name", ["X-Spamd-Result", "X-Rspamd-Report", "X-Spam-Status"])
+@pytest.mark.parametrize(
+    "symbol",
+    [
+        "DMARC_NA(0.00)[lists.clamav.example]",
+        "FORGED_SENDER(0.30)[billing@shop.example,\r\n\tanti_virus@shop.example]",
+        "R_DKIM_ALLOW(-0.20) [shop.example:s=clamav]",
+        f"RCPT_MAILCOW_DOMAIN(0.00)[{'shop.example,' * 50}av:shop.example]",
+    ],
+    ids=["domain", "folded", "space", "long"],
+)
+def test_addresses_in_the_options_of_a_symbol_are_no_malware_finding(name: str, symbol: str) -> None:
+    assert not read_verdict(f"{name}: {symbol}; ARC_NA(0.00)[]".encode()).malware
+    virus = "CLAM_VIRUS(0.00)[Test.Sample]"
+    for symbols in permutations([symbol, virus]):
+        assert read_verdict(f"{name}: {'; '.join(symbols)}".encode()) == (f"{name}: {virus}", True)
+
+
+@pytest.mark.parametrize("options", ["[a[b]", "[a]b]", "[a](1)[b]", "[a(1)[b]", "[truncated", "[a](1)["])
+@pytest.mark.parametrize("virus", ["CLAM_VIRUS(0.00)[Test.Sample]", "VIRUS_FOUND(9.00)[]", "CLAM_VIRUS(0.00)"])
+def test_brackets_in_an_address_cannot_hide_a_malware_finding(options: str, virus: str) -> None:
+    assert read_verdict(f"X-Spamd-Result: FORGED_SENDER(0.30){options}; {virus}; ARC_NA(0.00)[]".encode()).malware
+
+
 def test_forged_header_cannot_mark_infected_mail_as_clean() -> None:
     harmless = [b"X-Virus-Status: Clean", b"X-Virus: Clean", b"X-Spam-Status: No, score=-5"]
     assert read_verdict(b"\r\n".join(harmless)) == ("", False)
