@@ -99,7 +99,8 @@ install_locked() { # ENVIRONMENT ARGUMENTS OF PIP: installs the versions that co
     environment=$1
     shift
     # Unlike an option, the variables also hold for Cython and setuptools. Older pips read the first there, newer the second.
-    PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
+    # Without PEP 517, an older pip builds pysyncobj with whichever setuptools is installed, and omits its license.
+    PIP_USE_PEP517=1 PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
         "$environment/bin/python" -m pip install -qq --disable-pip-version-check "$@" >&2
 }
 

@@ -1,8 +1,8 @@
 """Builds the deployment artifact: the running raftcluster, and the wheels of its dependencies.
 
-Only the dependencies come from a package index. pip fetches them in the versions that are installed here, or in
-older ones if those have dropped a Python version that hosts may have. Timestamps are fixed, so the same program,
-versions and build tools produce the same hash.
+`own_wheel` packs raftcluster and its engine. pip fetches the other dependencies in the versions that are installed
+here, or in older ones if those have dropped a Python version that hosts may have. Timestamps are fixed, so the same
+program, versions and build tools produce the same hash.
 """
 
 from __future__ import annotations
@@ -86,11 +86,12 @@ def _collect_wheels(folder: Path) -> None:
     """Put the wheels of raftcluster and of its dependencies for this Python into `folder`."""
     with tempfile.TemporaryDirectory(prefix="raftcluster-build-") as temporary:
         program = f"{own_wheel.pack(Path(temporary))}[{','.join(EXTRAS)}]"
+        wanted = [program, str(own_wheel.pack_engine(Path(temporary))), *_BACKPORTS]
         constraints = Path(temporary) / "constraints.txt"
 
         def collect(versions: dict[str, str]) -> None:
             constraints.write_text("".join(f"{name}=={version}\n" for name, version in versions.items()))
-            _run_pip("wheel", f"--wheel-dir={folder / WHEELS}", f"--constraint={constraints}", program, *_BACKPORTS)
+            _run_pip("wheel", f"--wheel-dir={folder / WHEELS}", f"--constraint={constraints}", *wanted)
 
         try:
             collect(_installed_versions([*own_wheel.requirements(), *_BACKPORTS], EXTRAS))
@@ -187,7 +188,7 @@ def _run_pip(verb: str, *words: str) -> None:
     options = ["--progress-bar=off", "--no-input", "--disable-pip-version-check"]
     env = {**os.environ, "SOURCE_DATE_EPOCH": EPOCH, "PYTHONHASHSEED": "0"}
     if not is_installed("wheel"):
-        # pysyncobj is published as source. Before 23.1, pip builds it with the package `wheel` even if that is missing.
+        # A library may have no wheel for this platform. Before 23.1, pip then uses `wheel` even if that is missing.
         env["PIP_USE_PEP517"] = "1"
     try:
         result = run([*_pip_command(), verb, *options, *words], "", SECONDS, env)

@@ -1,8 +1,11 @@
-"""Packs the running raftcluster into a wheel.
+"""Packs the running raftcluster, and its Raft engine, into wheels.
 
-The wheel is made from the files that this process imports, however they were installed. It never comes from a package
-index, where the name may belong to another project, nor from the place of the original installation, which may have
-changed since. It needs no build tools, and the same files always give the same bytes.
+A wheel is made from the files that this process imports, however they were installed. That needs no build tools, and
+the same files always give the same bytes.
+
+raftcluster never comes from a package index, where the name may belong to another project, nor from the place of the
+original installation, which may have changed since. The engine is published only as source, whose setup.cfg has a key
+that setuptools is about to reject.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import sys
 import tomllib
 import zipfile
 from importlib.metadata import Distribution, distributions
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +29,7 @@ from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.internal.version import VERSION
 from raftcluster.native.sources import checksum
 
+_ENGINE: Final = "pysyncobj"
 _ROOT: Final = Path(__file__).parents[2]
 _ROOT_FOLDERS: Final = ("cli", "storage", "transport")
 """The subpackages that a checkout keeps beside the package."""
@@ -35,14 +40,38 @@ _TAG: Final = "py3-none-any"
 
 
 def pack(folder: Path) -> Path:
-    """Write the wheel to `folder`, and return its path. Raises `Refusal` if the program's files are not available."""
+    """Write the wheel of raftcluster to `folder`, and return its path. Raises `Refusal` if its files are missing."""
     if getattr(sys, "frozen", False) or not is_file(_ROOT / "__init__.py"):
         raise Refusal(f"{PACKAGE} is running from a bundle, without its files", subject=PACKAGE, remedy=USE_PREBUILT)
-    info = f"{PACKAGE}-{VERSION}.dist-info"
-    files = {name: path.read_bytes() for name, path in sorted(_program_files().items())}
-    files |= {f"{info}/{name}": text.encode() for name, text in _metadata_files().items()}
+    return _write_wheel(folder, f"{PACKAGE}-{VERSION}", _program_files(), _metadata_files())
+
+
+def pack_engine(folder: Path) -> Path:
+    """Write the wheel of the installed engine to `folder`, and return its path. Raises `Refusal` if there is none."""
+    spec = find_spec(_ENGINE)
+    installed = next(iter(distributions(name=_ENGINE)), None)
+    if spec is None or spec.origin is None or installed is None:
+        raise Refusal(f"{_ENGINE} is not installed", subject=_ENGINE, remedy=f"install it, or {USE_PREBUILT}")
+    package = Path(spec.origin).parent
+    modules = {str(path.relative_to(package.parent)): path for path in package.rglob("*.py")}
+    # Older build tools keep the license beside the metadata, and the oldest ones install an egg-info with a PKG-INFO.
+    sources = {
+        "METADATA": ("METADATA", "PKG-INFO"),
+        "licenses/LICENSE.txt": ("licenses/LICENSE.txt", "LICENSE.txt"),
+        "entry_points.txt": ("entry_points.txt",),
+    }
+    metadata = {name: text for name, places in sources.items() for text in map(installed.read_text, places) if text}
+    return _write_wheel(folder, f"{_ENGINE}-{installed.version}", modules, metadata)
+
+
+def _write_wheel(folder: Path, release: str, code: dict[str, Path], metadata: dict[str, str]) -> Path:
+    """Write the wheel of `release`, which is PROJECT-VERSION. `metadata` has the texts for its dist-info, by name."""
+    info = f"{release}.dist-info"
+    files = {name: path.read_bytes() for name, path in sorted(code.items())}
+    files |= {f"{info}/{name}": text.encode() for name, text in metadata.items()}
+    files[f"{info}/WHEEL"] = f"Wheel-Version: 1.0\nGenerator: {PACKAGE}\nRoot-Is-Purelib: true\nTag: {_TAG}\n".encode()
     files[f"{info}/RECORD"] = _record(files, f"{info}/RECORD")
-    wheel = folder / f"{PACKAGE}-{VERSION}-{_TAG}.whl"
+    wheel = folder / f"{release}-{_TAG}.whl"
     with zipfile.ZipFile(wheel, "w") as archive:
         for name, content in files.items():
             entry = zipfile.ZipInfo(name)  # Its default timestamp is fixed.
@@ -78,7 +107,6 @@ def _metadata_files() -> dict[str, str]:
     fields.append(f"Version: {VERSION}")
     fields += [f"Requires-Dist: {each}" for each in requirements()]
     files["METADATA"] = "\n".join([*fields, "", description])
-    files["WHEEL"] = f"Wheel-Version: 1.0\nGenerator: {PACKAGE}\nRoot-Is-Purelib: true\nTag: {_TAG}\n"
     return files
 
 

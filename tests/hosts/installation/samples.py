@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import tarfile
 import zipfile
 from pathlib import Path
 
@@ -43,3 +45,33 @@ def publish(index, name, version, *fields, tag="py3-none-any"):
         wheel.writestr(f"{info}/METADATA", "\n".join(header))
         wheel.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n")
         wheel.writestr(f"{info}/RECORD", "")
+
+
+def publish_source(index, name, version):
+    """Add a project that exists only as source, and that setuptools has to build, to the folder `index`."""
+    files = {
+        "pyproject.toml": '[build-system]\nrequires = ["setuptools"]\nbuild-backend = "sample_backend"\n',
+        f"{name}-{version}.dist-info/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n",
+    }
+    with tarfile.open(index / f"{name}-{version}.tar.gz", "w:gz") as archive:
+        for path, text in files.items():
+            entry = tarfile.TarInfo(f"{name}-{version}/{path}")
+            entry.size = len(text)
+            archive.addfile(entry, io.BytesIO(text.encode()))
+
+
+_BACKEND = """
+import glob, shutil
+
+def prepare_metadata_for_build_wheel(folder, config_settings=None):
+    (info,) = glob.glob("*.dist-info")
+    shutil.copytree(info, f"{folder}/{info}")
+    return info
+"""
+
+
+def publish_setuptools(index, version, *, is_working):
+    """Add a stand-in for setuptools, which either gives pip the metadata of a `publish_source` project, or fails."""
+    publish(index, "setuptools", version)
+    with zipfile.ZipFile(index / f"setuptools-{version}-py3-none-any.whl", "a") as wheel:
+        wheel.writestr("sample_backend.py", _BACKEND if is_working else "raise SystemExit('description-file')")

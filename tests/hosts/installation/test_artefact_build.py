@@ -2,9 +2,11 @@
 
 import platform
 import shutil
+import subprocess
 import sys
 import zipfile
 from importlib import metadata
+from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
@@ -14,7 +16,7 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.installation import artefact_build, own_wheel
 from raftcluster.hosts.installation.artefact import seal
 from raftcluster.internal.version import VERSION
-from tests.hosts.installation.samples import publish
+from tests.hosts.installation.samples import publish, publish_setuptools, publish_source
 
 pytestmark = pytest.mark.slow
 
@@ -55,6 +57,34 @@ def test_build_uses_the_installed_package_instead_of_downloading_it(index, site,
     (ours,) = [each for each in built.wheels if each.project == "raftcluster"]
     with zipfile.ZipFile(built.file(ours)) as wheel:
         assert "raftcluster/cli/main.py" in wheel.namelist()
+
+
+def test_build_works_with_a_setuptools_that_cannot_build_the_engine(index, tmp_path):
+    next(index.glob("pysyncobj-*")).unlink()
+    publish_source(index, "pysyncobj", metadata.version("pysyncobj"))
+    publish_setuptools(index, "1000", is_working=False)
+    built = artefact_build.build(tmp_path / "built")
+
+    (engine,) = [built.file(each) for each in built.wheels if each.project == "pysyncobj"]
+    host = tmp_path / "host"
+    subprocess.run([sys.executable, "-m", "pip", "install", "--no-compile", f"--target={host}", engine], check=True)
+    installed = metadata.distribution("pysyncobj")
+    assert modules_in(host / "pysyncobj") == modules_in(installed.locate_file("pysyncobj"))
+    assert "Permission is hereby granted" in next(host.glob("pysyncobj-*/licenses/LICENSE*")).read_text()
+
+
+def modules_in(folder: Path):
+    return {each.name: each.read_bytes() for each in folder.glob("*.py")}
+
+
+@pytest.mark.parametrize(("info", "file"), [("egg-info", "PKG-INFO"), ("dist-info", "METADATA")])
+def test_engine_is_packed_without_a_list_of_its_files(site, tmp_path, info, file):
+    """Old versions of pip install an egg-info, and Linux distributions delete the RECORD."""
+    (site / f"pysyncobj-0.3.16.{info}").mkdir()
+    (site / f"pysyncobj-0.3.16.{info}" / file).write_text("Metadata-Version: 2.1\nName: pysyncobj\nVersion: 0.3.16\n")
+    with zipfile.ZipFile(own_wheel.pack_engine(tmp_path)) as wheel:
+        assert "pysyncobj/syncobj.py" in wheel.namelist()
+        assert metadata.PathDistribution(zipfile.Path(wheel, "pysyncobj-0.3.16.dist-info/")).version == "0.3.16"
 
 
 @pytest.mark.nightly
