@@ -16,7 +16,6 @@ import hashlib
 import re
 import sys
 import zipfile
-import zlib
 from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatch
@@ -43,7 +42,7 @@ PACKAGE: Final = "raftcluster"
 EXTENSION_FILE: Final = f"{PACKAGE}/native/extension.abi3.so"
 """The C extension in the wheel of raftcluster, under the only name that all supported Python versions look for."""
 NO_EXTENSION: Final = f"the artefact has no C extension: {native.COST}"
-PYTHONS: Final = ((3, 11), (3, 12), (3, 13), (3, 14))
+PYTHONS: Final = ((3, 11), (3, 12), (3, 13), (3, 14), (3, 15))
 """The Python versions supported on target hosts, regardless of which one builds the artifact."""
 GLIBC: Final = 28
 """Minor version of the oldest glibc supported on target hosts (that of Red Hat 8)."""
@@ -231,7 +230,8 @@ def _read_member(wheel: Path, pattern: str) -> bytes:
 
     Nothing is also returned for an unreadable wheel, which the installation reports.
     """
-    with suppress(OSError, zipfile.BadZipFile, zlib.error), zipfile.ZipFile(wheel) as archive:
+    # Each compression method has its own errors, and zipfile raises yet others for an unknown method or for encryption.
+    with suppress(Exception), zipfile.ZipFile(wheel) as archive:
         for name in archive.namelist():
             if fnmatch(name, pattern):
                 with archive.open(name) as member:

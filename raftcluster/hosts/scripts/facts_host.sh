@@ -24,7 +24,7 @@ done | tell commands
     for each in sha256sum flock setsid; do $each --version >/dev/null 2>/dev/null </dev/null || echo $each; done
     [ -d /run/systemd/system ] || setpriv --help 2>/dev/null | grep -q pdeathsig || echo setpriv
 ) | tell lacks
-for each in python3 python3.14 python3.13 python3.12 python3.11; do
+for each in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do
     found=$(command -v $each) || continue
     "$found" -c "$PIP_WHEELS"'import sys
 lacks = []

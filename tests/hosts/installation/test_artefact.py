@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import subprocess
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation import artefact
 from raftcluster.hosts.installation.artefact import Wheel, read, seal
+from tests.long.versions.pythons import PYTHONS
 
 OURS = "raftcluster-0.1.0-py3-none-any.whl"
 NATIVE = "cffi-2.1.1-cp311-cp311-manylinux2014_x86_64.manylinux_2_17_x86_64.whl"
@@ -109,3 +111,23 @@ def test_folder_with_an_invalid_set_of_wheels_is_rejected(tmp_path: Path, names:
 def test_wheel_tags_determine_the_compatible_python_versions(name: str, fitting: list[tuple[int, int]]) -> None:
     wheel = Wheel(name, "", 0)
     assert [each for each in ((3, 11), (3, 12), (3, 13)) if wheel.fits(each)] == fitting
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [{"compress_type": 99}, {"compress_type": zipfile.ZIP_LZMA}, {"flag_bits": 1}],
+    ids=["unknown compression", "wrong compression", "encrypted"],
+)
+def test_unreadable_wheel_is_left_for_the_installation_to_report(tmp_path: Path, damage: dict[str, int]) -> None:
+    with zipfile.ZipFile(wheelhouse(tmp_path) / "wheels" / OURS, "w") as wheel:
+        for name in ("raftcluster-0.1.0.dist-info/METADATA", artefact.EXTENSION_FILE):
+            wheel.writestr(name, bytes(100))
+            for field, value in damage.items():
+                setattr(wheel.getinfo(name), field, value)
+    sealed = seal(tmp_path)
+    assert sealed.unfit((3, 11)) == []
+    assert not artefact.has_extension(sealed)
+
+
+def test_artefacts_serve_every_tested_python() -> None:
+    assert tuple(f"{major}.{minor}" for major, minor in artefact.PYTHONS) == PYTHONS
