@@ -43,6 +43,7 @@ from typing import Any, BinaryIO, Final
 from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints
 from raftcluster.internal.closing import closed_on_error, open_descriptor
+from raftcluster.internal.limits import MIB
 from raftcluster.internal.system import forks
 from raftcluster.internal.system.directory_owner import as_caller, caller_identity, may_read
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
@@ -62,6 +63,7 @@ REMOVED: Final = "REMOVED"
 TEARDOWN_MARKER: Final = "DESTROYED"
 """Name of the file that exists from the start of a node's teardown to its end."""
 
+_SMALL_FILE_BYTES: Final = 64 * MIB
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
 CORE_FOLDERS: Final = (*_FOLDERS, DESTROYED, "former", "web")
 """All folders that a node may have, apart from those of its extensions and of an unfinished rejoin."""
@@ -291,7 +293,7 @@ def check_version(root: Path) -> None:
     rewrite = f"if no later version has run here, recreate it: {shlex.join(['echo', VERSION])} > "
     rewrite += shlex.quote(str(file))
     try:
-        version = read_file(file).decode("utf-8", "replace")[:80].strip()
+        version = _read_small_file(file).decode("utf-8", "replace")[:80].strip()
     except (FileNotFoundError, NotADirectoryError) as error:
         if exists(root / "node.json"):
             raise StorageRefusal(f"{file} is missing", subject=str(root), remedy=rewrite) from error
@@ -387,6 +389,14 @@ def read_file(file: Path) -> bytes:
         return opened.read()
 
 
+def _read_small_file(file: Path) -> bytes:
+    """Like `read_file`, but raise `StorageFailed` for a file that is larger than any marker or JSON file of a node."""
+    with open_file(file) as opened:
+        if os.fstat(opened.fileno()).st_size > _SMALL_FILE_BYTES:
+            raise damaged(file, f"it has more than {_SMALL_FILE_BYTES} bytes")
+        return opened.read()
+
+
 def replace_file(target: Path, data: bytes | bytearray, *, has_failpoints: bool = False) -> None:
     """Write the file `target` durably and atomically, with mode 0600. Raises `OSError`."""
     temporary = target.with_name(f".{target.name}.new")
@@ -415,7 +425,7 @@ def read_object(file: Path) -> dict[str, Any] | None:
     """
     with refusals(file):
         try:
-            found = json.loads(read_file(file))
+            found = json.loads(_read_small_file(file))
         except FileNotFoundError:
             return None
         except (ValueError, RecursionError) as error:

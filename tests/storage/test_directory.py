@@ -246,6 +246,16 @@ def test_corrupt_node_file_is_rejected(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["VERSION", "node.json", "before.json"])
+def test_huge_file_is_refused_without_being_read(tmp_path: Path, name: str) -> None:
+    root = tmp_path / "data"
+    with DataDirectory.create(root) as made:
+        made.write_node(NODE)
+    os.truncate(root / name, 2**40)  # The file is sparse, and does not fit into memory.
+    with pytest.raises(StorageFailed, match=f"{name} is damaged"), DataDirectory.open(root) as opened:
+        (opened.read_node(), opened.read_before())
+
+
+@pytest.mark.parametrize("name", ["VERSION", "node.json", "before.json"])
 def test_special_file_is_refused_without_blocking(tmp_path: Path, name: str) -> None:
     root = tmp_path / "data"
     with DataDirectory.create(root) as made:
