@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from io import BufferedReader
 from pathlib import Path
@@ -300,11 +301,13 @@ invitation_options = options(
 
 
 def author() -> str:
-    """Return the login name to record as a change's author, or "" if unknown. Under sudo, it is that of the caller."""
-    try:
-        return os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # a user id without a name
-        return ""
+    """Return the login name to record as a change's author, or "" if unknown. For root, it is the person behind it."""
+    name = ""
+    with suppress(KeyError, OSError):  # a user id without a name, or a process without a login session
+        name = os.environ.get("SUDO_USER") or getpass.getuser()
+        if name == "root":
+            name = os.getlogin()  # glibc reads the session's loginuid, which `sudo su -` does not change.
+    return name
 
 
 def assignments(words: Iterable[str]) -> Iterator[tuple[str, str]]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _socket
 import gc
+import getpass
 import inspect
 import os
 import socket
@@ -43,7 +44,9 @@ settings.register_profile("default", SEARCH, derandomize=True, database=None)  #
 settings.register_profile("fuzz", SEARCH, max_examples=400)
 settings.load_profile("default")
 
-os.environ.pop("SUDO_USER", None)  # Commands would record that user as the author of a change.
+# Commands would record the developer behind root as the author of a change.
+os.environ.pop("SUDO_USER", None)
+os.getlogin = getpass.getuser
 
 if "JITTER" in os.environ:
     jitter.install(int(os.environ["JITTER"]))

@@ -436,9 +436,24 @@ def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, ini
     assert len(value(run("tokens", "--json"))) == 1, "nothing was half done"
 
 
-@pytest.mark.parametrize(("caller", "author"), [("ann", "ann"), ("", "root")])
-def test_audit_log_names_the_user_who_ran_sudo(run, initialized_node, monkeypatch, caller, author):
-    monkeypatch.setenv("LOGNAME", "root")
+@pytest.mark.parametrize(
+    ("caller", "user", "login", "author"),
+    [
+        pytest.param("ann", "root", "root", "ann", id="sudo"),
+        pytest.param("", "root", "ann", "ann", id="sudo su -"),
+        pytest.param("", "ben", "root", "ben", id="su - ben"),
+        pytest.param("", "root", "root", "root", id="login as root"),
+        pytest.param("", "root", None, "root", id="no login"),
+    ],
+)
+def test_audit_log_names_the_person_behind_root(run, initialized_node, monkeypatch, caller, user, login, author):
+    def getlogin():
+        if login is None:
+            raise OSError("no login session")
+        return login
+
+    monkeypatch.setattr("os.getlogin", getlogin)
+    monkeypatch.setenv("LOGNAME", user)
     monkeypatch.setenv("SUDO_USER", caller)
     run("config", "set", "a/b", "1")
     assert [each["author"] for each in value(run("audit", "--json")) if each["subject"] == "a/b"] == [author]
