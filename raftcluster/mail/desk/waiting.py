@@ -36,7 +36,7 @@ _READ_KEYS: Final = 8
 _ARRIVES: Final = "The mail arrives when the sender’s server tries again, usually within an hour."
 _SEND_AGAIN: Final = f"{NO_RETRY} Have the mail sent again."
 _NOT_WAITING: Final = "This mail is no longer waiting. Search again."
-_ODD_SENDER: Final = "This mail has no ordinary sender address, so it must wait. It arrives if its server tries again."
+_ODD_SENDER: Final = "Must wait: no ordinary sender address. The mail arrives if its server tries again."
 _MAY_WAIT: Final = "If the administrator has a rule for that server, the mail still waits as long as usual."
 
 
@@ -104,7 +104,7 @@ class WaitingMail:
             return "Must wait, by the administrator’s rule"
         if printable(triplet.network) in self._greylist.lists.index().desk_entries.networks(triplet.sender):
             return LET_THROUGH
-        return "" if _sender_pattern(triplet.sender) else "Must wait: no ordinary sender address"
+        return "" if _sender_pattern(triplet.sender) else _ODD_SENDER
 
     def let_through(self, author: str, key: str) -> Row:
         """Allow the sender of the row with this `key` for a day, and mark its triplet as known.

@@ -67,7 +67,9 @@ _INDICATORS: Final = (
     _Indicator(rb"X-Spam|X-Spam-Flag", rb"^(?:yes|true)", lacks_score=True),
     _Indicator(rb"X-Bogosity|X-DSPAM-Result", rb"^(?:spam|yes)"),
     _Indicator(rb"X-Amavis-Alert", rb"^bad header"),
-    _Indicator(rb"X-Spamd-Result|X-Spam-Score|X-Rspamd-Score", rb"\d"),  # The site may hold mail by its score alone.
+    # The site may hold mail by its score alone. Rspamd's "default: False" would read as "not spam", but only says that
+    # the score is too low for a rejection.
+    _Indicator(rb"X-Spamd-Result|X-Spam-Score|X-Rspamd-Score", rb"^(?:\w+: false )?(\D*\d.*)"),
 )
 """The fields that flag a message, most severe first. The last one is the score."""
 

@@ -378,6 +378,7 @@ def test_allowing_a_sender_that_fails_spf_requires_confirmation(
     expect(real).to_contain_text("SPF pass")
     expect(real).not_to_contain_text("Likely bot")
     expect(forged).to_contain_text("May be forged")
+    expect(forged).to_contain_text("SPF fail: the sender’s domain does not allow")
     expect(forged.get_by_role("checkbox")).to_have_count(0)
     forged.get_by_role("button").click()
     expect(forged).to_contain_text("does not allow this computer to send its mail (SPF fail)")

@@ -138,7 +138,7 @@ def test_help_desk_cannot_allowlist_an_empty_sender_or_a_pattern(service: Servic
     recipient, revision = f"odd{sender.encode().hex()}@example.org", service.node.greylist.lists.revision()
     check(service.node, sender, recipient)
     [row] = search_all(web, "waiting", recipient)
-    assert row["state"] == "Must wait: no ordinary sender address"
+    assert row["state"] == "Must wait: no ordinary sender address. The mail arrives if its server tries again."
     assert "no ordinary sender" in web.desk("let-through", key=row["key"])
     assert service.node.greylist.lists.revision() == revision
 

@@ -82,7 +82,7 @@ def test_terminal_and_bidi_control_characters_are_escaped() -> None:
         ("X-Example-MailScanner: Found to be infected", True),
         ("X-Amavis-Alert: BANNED, message contains .exe", False),
         ("X-Spam-Status: Yes, score=9.1 required=5.0 tests=BAYES_99", False),
-        ("X-Spamd-Result: default: False [7.00 / 15.00]; CLAM_VIRUS_FAIL(0.00)[timeout]", False),
+        ("X-Spamd-Result: [7.00 / 15.00]; CLAM_VIRUS_FAIL(0.00)[timeout]", False),
         ("X-Spam: Yes", False),
     ],
 )
@@ -91,10 +91,16 @@ def test_content_filter_verdict_is_parsed_from_the_headers(field: str, malware: 
 
 
 @pytest.mark.parametrize("flag", ["X-Spam: Yes", "X-Spam-Flag: YES", "X-Rspamd-Action: add header"])
-@pytest.mark.parametrize("score", ["X-Spamd-Result: default: False [7.27 / 15.00]", "X-Spam-Score: 7.27"])
-def test_quarantine_reason_includes_the_spam_score(flag: str, score: str) -> None:
+@pytest.mark.parametrize(
+    ("score", "shown"),
+    [
+        ("X-Spamd-Result: default: False [7.27 / 15.00]", "X-Spamd-Result: [7.27 / 15.00]"),
+        ("X-Spam-Score: 7.27", "X-Spam-Score: 7.27"),
+    ],
+)
+def test_quarantine_reason_includes_the_spam_score(flag: str, score: str, shown: str) -> None:
     for fields in permutations([flag, f"{score};\r\n\tARC_NA(0.00)[]"]):
-        assert read_verdict("\r\n".join(fields).encode()) == (f"{flag}; {score}", False)
+        assert read_verdict("\r\n".join(fields).encode()) == (f"{flag}; {shown}", False)
 
 
 def test_virus_name_is_extracted_from_the_scanner_header() -> None:

@@ -9,6 +9,8 @@ const CLIENT_KINDS = ["server", "unknown", "bot"];
 const NAME_CHARACTERS = 60; // A longer name in a From header is cut, so that it cannot push the address out of sight.
 const NO_ANSWER = "The server does not answer. Search again in a minute to see where the mail is.";
 const SPF_MEANINGS = {
+  fail: "the sender’s domain does not allow this computer to send its mail",
+  softfail: "the sender’s domain does not expect its mail from this computer",
   none: "the sender’s domain does not say which computers may send its mail",
   neutral: "the sender’s domain neither allows nor forbids this computer",
   permerror: "the sender’s domain has a mistake in its list of allowed computers",
@@ -197,7 +199,7 @@ function waitingRow(mail) {
   });
 }
 
-// Explains the SPF results that look alarming, but say nothing about the mail.
+// Explains the SPF results that look alarming. None of them proves a forgery, because forwarded mail can fail, too.
 function spfNotes({ history = [] }) {
   return Object.entries(SPF_MEANINGS)
     .filter(([result]) => history.some(({ spf }) => spf === result))
