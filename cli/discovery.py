@@ -164,10 +164,10 @@ def discover(
 @click.command(cls=Command)
 @host_options
 def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
-    """Only inspect HOSTS; to add one, use `members add` or `push`.
+    """Only inspect HOSTS; to add one, use `invite` or `push`.
 
     This command changes nothing: it lists HOSTS and any problems that would prevent them from joining. To add a host to
-    the cluster, use `members add` and `join`, or `push`, which also installs raftcluster over SSH.
+    the cluster, use `invite` and `join`, or `push`, which also installs raftcluster over SSH.
 
     Specify each host as HOST, HOST:PORT or USER@HOST:PORT, or use - to read hosts from standard input. The exit code is
     16 if there are problems.
@@ -187,6 +187,7 @@ def preflight(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     the cluster port, for which each host listens on it briefly. Changes nothing.
 
     Prints one result per host and check, and a remedy for each failure. The exit code is 16 if a check fails.
+    A host that already has a node cannot become one, and so fails. Check members with `status` instead.
     """
     report = raftcluster.examine(wanted, **how)
     output.result(report.as_dict(), lambda _: _show_report(report))

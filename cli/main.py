@@ -20,7 +20,7 @@ Run a cluster of hosts that share data, such as one greylist for Postfix.
 
 Form a cluster, and add hosts:
   init --name CLUSTER       On the first host: create the cluster.
-  members add HOST          On a member: print a token that lets HOST join.
+  invite HOST               On a member: print a token that lets HOST join.
   join MEMBER               On the new host: join, with that token.
   serve                     On every host, after init or join: run the node.
   setup                     Or install and form a whole cluster over SSH.

@@ -43,7 +43,7 @@ def test_help_lists_the_common_commands_with_valid_usage() -> None:
     usages = [usage for row in rows for usage in row.split(", ")]
     for usage in usages:
         assert_exists(usage)
-    work = "init, members add, join, status, members remove, members replace, destroy --this, destroy --every, greylist"
+    work = "init, invite, join, status, members remove, members replace, destroy --this, destroy --every, greylist"
     for wanted in work.split(", "):
         assert any(usage.startswith(wanted) for usage in usages), wanted
 

@@ -148,6 +148,7 @@ def test_suitable_host_passes_preflight() -> None:
             "the cluster lab (c9)",
             "-C /d destroy --keep-software",
         ),
+        (Check.INSTALLED, {"node": '{"cluster": "lab"}'}, "the cluster lab", "raftcluster -C /d status"),
         (Check.INSTALLED, {"directory": "yes"}, "is partly initialized, but contains no node", "mv /d /d.old"),
         (Check.PYTHON, {}, "3.11 or later is required, found none", "apt-get install -y python3 python3-venv"),
         (Check.PYTHON, {"pythons": "/usr/bin/python3 3.9.2 "}, "found 3.9.2", "apt-get install"),

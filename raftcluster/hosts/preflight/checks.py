@@ -272,8 +272,12 @@ def _realm(host: CheckedHost, facts: HostFacts, checked: Checked) -> Finding:
 def _installed(facts: HostFacts, directory: str) -> Finding:
     if facts.node is not None:
         text = f"a node of the cluster {facts.node.get('cluster', '?')} ({facts.node.get('cluster_id', '?')})"
-        destroy = shlex.join(["raftcluster", "-C", str(directory), "destroy", "--keep-software"])
-        return _failed(text, f"{destroy}, if that cluster is no longer needed")
+        program = shlex.join(["raftcluster", "-C", str(directory)])
+        remedy = (
+            f"none if it should stay in that cluster: check a member with {program} status; "
+            f"or {program} destroy --keep-software, if that cluster is no longer needed"
+        )
+        return _failed(text, remedy)
     if facts.directory == "yes":
         return _failed(f"{directory} is partly initialized, but contains no node", f"mv {directory} {directory}.old")
     if facts.directory == "unknown":
