@@ -35,6 +35,7 @@ from raftcluster.hosts.installation.paths import (
     OPTIONS,
     PREFIX,
     REMOVE_USER,
+    RUNTIME,
     UNIT,
     USER,
     unit,
@@ -171,7 +172,7 @@ def _changelog(pushed: Artefact) -> str:
 
 def _filled(text: str, pushed: Artefact) -> str:
     steps = {"ENVIRONMENT": scripts.ENVIRONMENT, "ACCOUNT": scripts.ACCOUNT, "SENDMAIL": scripts.SENDMAIL}
-    steps["KEEP_FILES"] = KEEP_FILES
+    steps |= {"KEEP_FILES": KEEP_FILES, "RUNTIME": RUNTIME}
     steps |= {"MARKS": MARKS, "OPTIONS": OPTIONS, "PREFIX": PREFIX, "REMOVE_USER": REMOVE_USER, "UNIT": UNIT}
     steps["NO_SYSTEM_NAME"] = " ".join(f"! -name {name}" for name in SYSTEM_NAMES)
     steps["IS_OVERRIDDEN"] = f"grep -qs '^ExecStart={PREFIX}/' {UNIT}"

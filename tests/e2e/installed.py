@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from tests.e2e.machines import Machine
 
 EVERYTHING = """
@@ -32,3 +35,21 @@ def is_deferred(machine: Machine, recipient: str = "box") -> bool:
 
 def unit_property(machine: Machine, name: str, unit: str = "raftcluster") -> str:
     return machine.output_of("systemctl", "show", "-P", name, unit).strip()
+
+
+def remove_runtime_directory_setting(machine: Machine, unit_file: str) -> None:
+    """Make the installed unit like that of 0.9, with which systemd deletes /run/raftcluster at each restart."""
+    machine.output_of("sed", "-i", "/^RuntimeDirectoryPreserve=/d", unit_file)
+    machine.output_of("systemctl", "daemon-reload")
+
+
+@contextmanager
+def mounted_runtime_directory(machine: Machine) -> Iterator[None]:
+    """Mount /run/raftcluster as a worker's container does, and check that it is still the node's after the block."""
+    machine.output_of("sh", "-ec", "mkdir -p /run/container; mount --bind /run/raftcluster /run/container")
+    before = unit_property(machine, "MainPID")
+    yield
+    assert unit_property(machine, "MainPID") not in (before, "0"), "the node was not restarted"
+    is_same = machine.run("test", "/run/container", "-ef", "/run/raftcluster").returncode == 0
+    machine.output_of("umount", "/run/container")
+    assert is_same, "the container has lost the folder of the worker socket"

@@ -12,8 +12,15 @@ import pytest
 from docs.generators import cli_page
 from docs.site import redirects
 from raftcluster.cli.main import main
+from raftcluster.hosts.installation.paths import PACKAGE_UNIT
 from tests.e2e.hosts import Hosts
-from tests.e2e.installed import check_libraries, is_deferred, unit_property
+from tests.e2e.installed import (
+    check_libraries,
+    is_deferred,
+    mounted_runtime_directory,
+    remove_runtime_directory_setting,
+    unit_property,
+)
 from tests.e2e.machines import Machine, debian
 from tests.support import checkout
 from tests.support.helpers import eventually
@@ -116,7 +123,9 @@ def test_package_can_be_installed_upgraded_and_purged(suite: str, package: Path,
         assert install() == ("enabled", "active")
         assert unit_property(machine, "MainPID") == first
         run("rm /usr/sbin/policy-rc.d")
-        assert install() == ("enabled", "active")
+        remove_runtime_directory_setting(machine, PACKAGE_UNIT)
+        with mounted_runtime_directory(machine):
+            assert install() == ("enabled", "active")
         assert unit_property(machine, "MainPID") != first
 
         # The administrator's choice stays, also after the first package, of which deb-systemd-helper has no record.
@@ -139,3 +148,4 @@ def test_package_can_be_installed_upgraded_and_purged(suite: str, package: Path,
         assert "run: userdel raftcluster" in run("dpkg --purge raftcluster 2>&1")
         run("systemctl stop left; dpkg --unpack /root/package.deb; dpkg --purge raftcluster")
         assert set(run(FILES).splitlines()) ^ before == set()
+        run("test ! -e /run/raftcluster")

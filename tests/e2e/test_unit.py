@@ -10,10 +10,12 @@ import pytest
 
 from docs.generators import unit_file
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.paths import COMMAND, DIRECTORY, MARKS, OPTIONS
-from tests.e2e.installed import unit_property
+from raftcluster.hosts.installation.paths import COMMAND, DIRECTORY, MARKS, OPTIONS, UNIT
+from raftcluster.internal.version import VERSION
+from tests.e2e.acceptance.manual import Section
+from tests.e2e.installed import mounted_runtime_directory, remove_runtime_directory_setting, unit_property
 from tests.e2e.machines import Machine
-from tests.e2e.site import KEYS, PREFIX, USER, bare
+from tests.e2e.site import KEYS, PREFIX, USER, bare, changed
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.nightly(part="setups")
@@ -169,6 +171,12 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
         assert host.output_of("stat", "-c", "%U", f"/proc/{unit_property(host, 'MainPID')}") == "raftcluster\n"
         assert "raftcluster_" in host.output_of("nft", "list", "tables")
 
+        # The manual's upgrade replaces the unit before the restart.
+        remove_runtime_directory_setting(host, UNIT)
+        upgrade = Section("docs/cluster/upgrade.md", "Hosts with the Debian package or pip").block("daemon-reload")
+        with mounted_runtime_directory(host):
+            host.output_of("sh", "-ec", "\n".join([*upgrade, "systemctl restart raftcluster"]))
+
         # A service that cannot read its secret logs the command that lets it.
         host.output_of("chgrp", "root", secret)
         assert host.run("systemctl", "restart", "raftcluster").returncode != 0
@@ -180,6 +188,27 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
         host.output_of("sed", "-i", f"s|{secret}|{copy}|", OPTIONS)
         host.output_of("sh", "-ec", f"{remedy}; systemctl reset-failed raftcluster; systemctl restart raftcluster")
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
+
+
+def test_socket_folder_survives_upgrades_and_restarts_but_not_uninstalling(tmp_path: Path, artefact: Path) -> None:
+    newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, "99.0")
+    with bare(tmp_path, 1, 1, systemd=1) as site:
+        login = ["--identity", f"{KEYS}/id", "--user", "root"]
+        code, _, errors = site.command("setup", *login, "--artefact", str(artefact), "--name", "mail", "mx1.test")
+        assert code == 0, errors
+        (host,) = site.machines
+        remove_runtime_directory_setting(host, UNIT)
+        host.write(f"{PREFIX}/arranged", "the digest of an earlier release's files\n")
+
+        with mounted_runtime_directory(host):
+            code, _, errors = site.command("push", *login, "--artefact", str(newer), "--upgrade", "mx1.test")
+            assert code == 0, errors
+        with mounted_runtime_directory(host):
+            host.output_of("sh", "-ec", "systemctl stop raftcluster; systemctl start raftcluster")
+
+        host.output_of(PROGRAM, "destroy", "--every-node", "--confirm", "mail", timeout=120)
+        eventually(lambda: host.run("test", "-e", PREFIX).returncode != 0)
+        assert host.run("test", "-e", "/run/raftcluster").returncode != 0
 
 
 def test_systemd_unit_stops_cleanly_when_its_node_is_removed(tmp_path: Path, artefact: Path) -> None:

@@ -29,6 +29,8 @@ FILES: Final = "/var/lib/raftcluster-files"
 """The directory for `serve --files`. It is the same on all hosts, so that they can share one main.cf."""
 MARKS: Final = "/var/lib/raftcluster-marks"
 """The directory for `serve --marks`. It is outside the data directory, so that it can be on a different volume."""
+RUNTIME: Final = "/run/raftcluster"
+"""The unit's directory for sockets. It outlasts the service, so an uninstallation has to remove it."""
 USER: Final = "raftcluster"
 UNIT: Final = "/etc/systemd/system/raftcluster.service"
 OPTIONS: Final = "/etc/default/raftcluster"
@@ -76,6 +78,7 @@ class HostPaths:
             "REMOVE_USER": REMOVE_USER,
             "RUN_NODE": RUN_NODE,
             "MARKS": MARKS,
+            "RUNTIME": RUNTIME,
             "KEEP_FILES": KEEP_FILES,
             "SYSTEM_NAMES": " | ".join(SYSTEM_NAMES),
         }
@@ -136,6 +139,8 @@ SystemCallArchitectures=native
 SystemCallFilter=@system-service
 SystemCallErrorNumber=EPERM
 RuntimeDirectory=raftcluster
+# A container that has mounted this folder for the worker socket would not see a new one.
+RuntimeDirectoryPreserve=yes
 UMask=0077
 LimitCORE=0
 LimitNOFILE=65536

@@ -56,7 +56,11 @@ if made unit; then
     fi
     if [ -d /run/systemd/system ]; then systemctl reset-failed raftcluster.service 2>/dev/null || :; fi
     rm -f @UNIT@
-    if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
+    if [ -d /run/systemd/system ]; then
+        systemctl daemon-reload
+        # For the unit's own commands this folder is a mount point, so another unit has to remove it.
+        has_package || systemd-run --quiet --collect --service-type=oneshot rm -rf @RUNTIME@ 9>&- || :
+    fi
 fi
 rm -rf @MARKS@
 if { made unit || made user; } && ! has_package; then
