@@ -82,7 +82,7 @@ def test_terminal_and_bidi_control_characters_are_escaped() -> None:
         ("X-Example-MailScanner: Found to be infected", True),
         ("X-Amavis-Alert: BANNED, message contains .exe", False),
         ("X-Spam-Status: Yes, score=9.1 required=5.0 tests=BAYES_99", False),
-        ("X-Spamd-Result: default: False [7.00 / 15.00]; CLAM_VIRUS_FAIL(0.00)[timeout]", False),
+        ("X-Spamd-Result: [7.00 / 15.00]; CLAM_VIRUS_FAIL(0.00)[timeout]", False),
         ("X-Spam: Yes", False),
     ],
 )
@@ -91,10 +91,16 @@ def test_content_filter_verdict_is_parsed_from_the_headers(field: str, malware: 
 
 
 @pytest.mark.parametrize("flag", ["X-Spam: Yes", "X-Spam-Flag: YES", "X-Rspamd-Action: add header"])
-@pytest.mark.parametrize("score", ["X-Spamd-Result: default: False [7.27 / 15.00]", "X-Spam-Score: 7.27"])
-def test_quarantine_reason_includes_the_spam_score(flag: str, score: str) -> None:
+@pytest.mark.parametrize(
+    ("score", "shown"),
+    [
+        ("X-Spamd-Result: default: False [7.27 / 15.00]", "X-Spamd-Result: [7.27 / 15.00]"),
+        ("X-Spam-Score: 7.27", "X-Spam-Score: 7.27"),
+    ],
+)
+def test_quarantine_reason_includes_the_spam_score(flag: str, score: str, shown: str) -> None:
     for fields in permutations([flag, f"{score};\r\n\tARC_NA(0.00)[]"]):
-        assert read_verdict("\r\n".join(fields).encode()) == (f"{flag}; {score}", False)
+        assert read_verdict("\r\n".join(fields).encode()) == (f"{flag}; {shown}", False)
 
 
 def test_virus_name_is_extracted_from_the_scanner_header() -> None:
@@ -102,6 +108,30 @@ def test_virus_name_is_extracted_from_the_scanner_header() -> None:
     amavis = b"X-Spam-Status: Yes, score=8\r\n tests=[AV:Test.Phish.7=6, HTML_MESSAGE=0.001]"
     assert read_verdict(rspamd) == ("X-Spamd-Result: CLAM_VIRUS(20.00)[Test.Sample]", True)
     assert read_verdict(amavis) == ("X-Spam-Status: AV:Test.Phish.7", True)
+
+
+@pytest.mark.parametrize("name", ["X-Spamd-Result", "X-Rspamd-Report", "X-Spam-Status"])
+@pytest.mark.parametrize(
+    "symbol",
+    [
+        "DMARC_NA(0.00)[lists.clamav.example]",
+        "FORGED_SENDER(0.30)[billing@shop.example,\r\n\tanti_virus@shop.example]",
+        "R_DKIM_ALLOW(-0.20) [shop.example:s=clamav]",
+        f"RCPT_MAILCOW_DOMAIN(0.00)[{'shop.example,' * 50}av:shop.example]",
+    ],
+    ids=["domain", "folded", "space", "long"],
+)
+def test_addresses_in_the_options_of_a_symbol_are_no_malware_finding(name: str, symbol: str) -> None:
+    assert not read_verdict(f"{name}: {symbol}; ARC_NA(0.00)[]".encode()).malware
+    virus = "CLAM_VIRUS(0.00)[Test.Sample]"
+    for symbols in permutations([symbol, virus]):
+        assert read_verdict(f"{name}: {'; '.join(symbols)}".encode()) == (f"{name}: {virus}", True)
+
+
+@pytest.mark.parametrize("options", ["[a[b]", "[a]b]", "[a](1)[b]", "[a(1)[b]", "[truncated", "[a](1)["])
+@pytest.mark.parametrize("virus", ["CLAM_VIRUS(0.00)[Test.Sample]", "VIRUS_FOUND(9.00)[]", "CLAM_VIRUS(0.00)"])
+def test_brackets_in_an_address_cannot_hide_a_malware_finding(options: str, virus: str) -> None:
+    assert read_verdict(f"X-Spamd-Result: FORGED_SENDER(0.30){options}; {virus}; ARC_NA(0.00)[]".encode()).malware
 
 
 def test_forged_header_cannot_mark_infected_mail_as_clean() -> None:
