@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from raftcluster.consensus.send_times import SendTimes
 from raftcluster.notifications import machine as notifications_machine
 
 
@@ -28,3 +29,12 @@ def upkeep_in_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
     a long search has found no replacement.
     """
     monkeypatch.setattr("raftcluster.internal.limits.UPKEEP_SECONDS", 0)
+
+
+@pytest.fixture
+def without_round_trips(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep followers from asking for a read index by themselves, for named seeds that were found without that.
+
+    Each message draws random numbers, so any further one makes a seed play a different run.
+    """
+    monkeypatch.setattr(SendTimes, "is_round_trip_due", lambda self, now: False)

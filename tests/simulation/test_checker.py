@@ -41,14 +41,14 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("history_alone", "upkeep_in_every_step")
+@pytest.mark.usefixtures("history_alone", "upkeep_in_every_step", "without_round_trips")
 def test_linearizability_check_detects_entries_acknowledged_before_fsync() -> None:
     assert simulate("objects", 520).violations == []
     assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("upkeep_in_every_step")
+@pytest.mark.usefixtures("upkeep_in_every_step", "without_round_trips")
 def test_queue_checker_tolerates_a_clock_jump_after_a_power_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -77,7 +77,7 @@ DEFECTS = {
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("history_alone")
+@pytest.mark.usefixtures("history_alone", "without_round_trips")
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_linearizability_check_detects_an_injected_defect(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:
     owner, name, replacement, seed, words = DEFECTS[defect]

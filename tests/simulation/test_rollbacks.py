@@ -5,7 +5,7 @@ import pytest
 from raftcluster.consensus.rollback_detector import CHECKS, RollbackDetector
 from tests.simulation.simulation import simulate
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("without_round_trips")]
 
 SEEDS = {
     "own_receipt": ("rollback", 1, "unnoticed"),

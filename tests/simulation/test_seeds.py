@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.simulation import simulate
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("without_round_trips")]
 
 SEEDS = {
     "a holder was told before its predecessors of the same entry were looked at": ("small", 300315),
