@@ -13,6 +13,7 @@ import pytest
 
 from raftcluster.hosts.discovery.candidate import Candidate, Reach
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost, check
+from raftcluster.hosts.preflight import checks
 from raftcluster.hosts.preflight.checks import FREE_BYTES, Check, CheckResult, Outcome, Report, examine, unreached_from
 from raftcluster.hosts.preflight.connectivity import PortHost, PortResults, connect_all
 from raftcluster.hosts.remote.facts import query
@@ -330,3 +331,10 @@ def test_port_check_reports_an_error_if_the_listener_cannot_start() -> None:
     found = connect_all([party("a", port, "b"), broken])
     assert "did not run" in found.errors["b"]
     assert reachability(found) == {"a->b": Reach.UNTRIED, "b->a": Reach.UNTRIED}
+
+
+@pytest.mark.parametrize(("addresses", "advised"), [(("127.0.1.1",), "ITS-ADDRESS"), (("192.0.2.2",), "192.0.2.2")])
+def test_advice_for_an_unresolved_name_never_spreads_a_loopback_address(addresses, advised):
+    candidate = Candidate("mx2", addresses, "mx2")
+    remedy = checks._inward_remedy(candidate, {"mx1": Reach.UNRESOLVED}, "")
+    assert remedy == f"echo '{advised} mx2' >> /etc/hosts, at mx1"

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
@@ -484,11 +485,17 @@ def _reached(found: Mapping[str, Reach], closed: Mapping[str, str], remedy: str)
     return _passed(text) if reached else _unknown(text)
 
 
+def _add_to_hosts(candidate: Candidate) -> str:
+    """Return the command that lets another host resolve the candidate, whose own view may be Debian's 127.0.1.1."""
+    address = next((each for each in candidate.addresses if not ip_address(each).is_loopback), "ITS-ADDRESS")
+    return f"echo '{address} {candidate.target}' >> /etc/hosts"
+
+
 def _inward_remedy(candidate: Candidate, found: Mapping[str, Reach], opening: str) -> str:
     port = candidate.port
     unresolved = [caller for caller, reach in found.items() if reach is Reach.UNRESOLVED]
     if unresolved:
-        return f"echo '{candidate.addresses[0]} {candidate.target}' >> /etc/hosts, at {', '.join(unresolved)}"
+        return f"{_add_to_hosts(candidate)}, at {', '.join(unresolved)}"
     if Reach.ANOTHER in found.values():
         return (
             f"ss -ltnp 'sport = :{port}' shows the program on the port; ip -br address shows "
@@ -502,7 +509,7 @@ def _outward_remedy(
 ) -> str:
     unresolved = [known[other] for other, reach in found.items() if reach is Reach.UNRESOLVED and other in known]
     if unresolved:
-        return " && ".join(f"echo '{each.addresses[0]} {each.target}' >> /etc/hosts" for each in unresolved)
+        return " && ".join(map(_add_to_hosts, unresolved))
     blocked = [other for other, reach in found.items() if reach in _UNREACHED]
     commands = [f"at {other}: {opening[other]}" for other in blocked if opening.get(other)]
     return (
