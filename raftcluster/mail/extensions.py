@@ -17,10 +17,7 @@ from raftcluster.mail.report.extension import ReportExtension
 
 
 class MailExtensions:
-    """The mail extensions of one node.
-
-    Every attribute is an extension. Iteration yields them in the order of their creation, in which they are opened.
-    """
+    """The mail extensions of one node. Iteration yields them in the order in which they are opened."""
 
     def __init__(
         self,
@@ -43,4 +40,15 @@ class MailExtensions:
         self.postfix = PostfixExtension(self.greylist, self.policy, self.quarantine, self.files)
 
     def __iter__(self) -> Iterator[Extension]:
-        return iter(vars(self).values())
+        return iter(
+            (
+                self.maillog,
+                self.greylist,
+                self.policy,
+                self.report,
+                self.quarantine,
+                self.files,
+                self.desk,
+                self.postfix,
+            )
+        )
