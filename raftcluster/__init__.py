@@ -266,7 +266,11 @@ if not typing.TYPE_CHECKING:  # Type checkers cannot evaluate this, and treat `i
 def __getattr__(name: str) -> typing.Any:
     if name in _LAZY_MODULES:
         return former_names.load(f"raftcluster.{name}")
-    return former_names.load_export(globals(), _LAZY_EXPORTS, name)
+    for module, names in _LAZY_EXPORTS.items():
+        if name in names.split():
+            found = globals()[name] = getattr(former_names.load(module), name)
+            return found
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:

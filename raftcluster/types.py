@@ -297,7 +297,11 @@ if not typing.TYPE_CHECKING:  # A type checker that saw `__getattr__` would acce
     __all__ = sorted(" ".join(_LAZY_EXPORTS.values()).split())
 
     def __getattr__(name: str) -> type:
-        return former_names.load_export(globals(), _LAZY_EXPORTS, name)
+        for module, names in _LAZY_EXPORTS.items():
+            if name in names.split():
+                found = globals()[name] = getattr(former_names.load(module), name)
+                return found
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__() -> list[str]:
         return [*{*globals(), *__all__}]

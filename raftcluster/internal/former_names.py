@@ -166,18 +166,6 @@ def load(module: str) -> ModuleType:
         raise ImportError(f"{module} cannot be imported: {error}", name=module) from error
 
 
-def load_export(namespace: dict[str, Any], exports: Mapping[str, str], name: str) -> Any:
-    """Import `name` on behalf of a module's `__getattr__`, and cache it in `namespace`, which is that module's globals.
-
-    `exports` maps each module to the names that it defines, separated by spaces. Raises `AttributeError` for any other.
-    """
-    for module, names in exports.items():
-        if name in names.split():
-            found = namespace[name] = getattr(load(module), name)
-            return found
-    raise AttributeError(f"module {namespace['__name__']!r} has no attribute {name!r}")
-
-
 def register(names: Mapping[str, str] = FORMER) -> None:
     """Make modules and their packages importable under their former names, without importing the moved modules."""
     for former, current in names.items():
