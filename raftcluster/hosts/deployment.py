@@ -18,7 +18,7 @@ from typing import Any, Self
 from raftcluster.errors import ChecksFailed, RaftclusterError, Refusal
 from raftcluster.hosts.addresses import canonical
 from raftcluster.hosts.discovery import named_hosts
-from raftcluster.hosts.discovery.candidate import Candidate
+from raftcluster.hosts.discovery.candidate import PORT, Candidate
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.installation.artefact import NO_EXTENSION, Artefact, has_extension, installed_from, read
@@ -47,7 +47,7 @@ from raftcluster.hosts.remote.facts import HostFacts
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.hosts.remote.passwords import Askpass
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
-from raftcluster.hosts.search import DIRECTORY, Wanted, look_at, run_preflight, shell_of
+from raftcluster.hosts.search import DIRECTORY, Wanted, look_at, shell_of
 from raftcluster.internal.arguments import to_names
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.loggers import get_logger
@@ -502,9 +502,14 @@ class _Session:
 
     def examine(self, new: Sequence[CheckedHost]) -> Report:
         """Run the preflight checks on the hosts that have no node yet."""
-        way = self._way
-        checked = replace(self.checked, hosts=tuple(new))
-        report = run_preflight(checked, self._here, self._wanted, self._login, str(way.directory), way.password)
+        report = checks.examine(
+            replace(self.checked, hosts=tuple(new)),
+            lambda each: shell_of(each, self._login, self._way.password),
+            self._here,
+            login=self._login,
+            directory=str(self._way.directory),
+            port=self._wanted.port if isinstance(self._wanted, Wanted) else PORT,
+        )
         # These data directories were left by an interrupted push, which this push will complete.
         begun = {each.name for each in new if each.facts is not None and each.facts.directory == "yes"}
         return Report(tuple(e for e in report.rows if e.check is not Check.INSTALLED or e.host not in begun))

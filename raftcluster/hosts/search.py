@@ -155,21 +155,9 @@ def examine(
     """
     login = login or Login()
     checked, here = look_at(wanted, login, realm, str(directory), product, strict=False)
-    return run_preflight(checked, here, wanted, login, str(directory))
-
-
-def run_preflight(
-    checked: Checked,
-    here: HostFacts | None,
-    wanted: Wanted | Sequence[str],
-    login: Login,
-    directory: str,
-    password: str = "",
-) -> Report:
-    """Run the preflight checks on the hosts that `look_at` has returned for the same arguments."""
     port = wanted.port if isinstance(wanted, Wanted) else PORT
     return checks.examine(
-        checked, lambda each: shell_of(each, login, password), here, login=login, directory=directory, port=port
+        checked, lambda each: shell_of(each, login), here, login=login, directory=str(directory), port=port
     )
 
 
