@@ -6,7 +6,6 @@ import bz2
 import codecs
 import gzip
 import lzma
-import re
 import subprocess
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -37,7 +36,6 @@ MOVE_IN_TOOL_SECONDS: Final = 300.0
 
 
 BLOCK_BYTES: Final = 64 * limits.KIB
-_LINE: Final = re.compile(r".*\n|.+")  # `str.splitlines` would also split at form feeds and the like.
 _DATABASES: Final = (b"REDIS", b"VALKEY", b"SQLite")
 """Magic prefixes of binary sources, to which the line length limit does not apply."""
 _COMPRESSIONS: Final[dict[bytes, Callable[[IO[bytes]], Any]]] = {
@@ -103,7 +101,10 @@ def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
 def text_lines(file: IO[bytes], path: Path) -> Iterator[str]:
     """Yield the lines of `text_blocks`, each with its newline if it has one."""
     for block in text_blocks(file, path):
-        yield from _LINE.findall(block)
+        *lines, rest = block.split("\n")
+        yield from (line + "\n" for line in lines)
+        if rest:
+            yield rest
 
 
 def read_options(path: Path) -> str:

@@ -28,9 +28,10 @@ class Spool(Generic[Row]):
         self._parts: list[int] = []
         self._pending: list[bytes] = []
         self._size = 0
+        self._count = 0
 
-    def __bool__(self) -> bool:
-        return bool(self._parts or self._pending)
+    def __len__(self) -> int:
+        return self._count
 
     def __iter__(self) -> Iterator[Row]:
         at = 0
@@ -46,6 +47,7 @@ class Spool(Generic[Row]):
         packed = codec.pack(row)
         self._pending.append(packed)
         self._size += len(packed)
+        self._count += 1
         if self._size >= _PART_BYTES:
             self._write(codec.join(self._pending))
             self._pending = []
