@@ -71,8 +71,11 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
         record = next(
             each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed)
         )
-    if kind in (SENDER, CORRESPONDENT):
-        rule = reasons.SENDER if kind == SENDER else reasons.CORRESPONDENT
+    if kind == SENDER:
+        rule = reasons.SENDER
+        text = f"no wait: {_text(rule)}"
+    elif kind == CORRESPONDENT:
+        rule = reasons.CORRESPONDENT
         text = f"no wait: {_text(rule)}"
     elif not expires:
         rule = reasons.NEW
