@@ -22,6 +22,18 @@ def test_upkeep_runs_once_per_interval_on_a_busy_node() -> None:
     assert len(times) == len(set(times)) == 10
 
 
+def test_frequent_steps_do_not_postpone_the_upkeep() -> None:
+    cluster = GuardedCluster(["n1"])
+    cluster.elect("n1", [])
+    times: list[float] = []
+    cluster.nodes["n1"].on_upkeep.append(lambda: times.append(cluster.clock.now))
+    step_seconds = 0.005
+    for _ in range(200):
+        cluster.clock.now += step_seconds
+        cluster.tick("n1")
+    assert 1 // (limits.UPKEEP_SECONDS + step_seconds) <= len(times) <= 1 + 1 / limits.UPKEEP_SECONDS
+
+
 def test_node_without_a_vote_to_give_up_stops_without_waiting_for_the_upkeep(monkeypatch) -> None:
     cluster = GuardedCluster(["n1"])
     cluster.elect("n1", [])
