@@ -68,6 +68,8 @@ FEATURE_TIMEOUT = 1.0
 """Default seconds to wait for a feature to be enabled. Running members report it within tens of milliseconds."""
 CATCH_UP_TIMEOUT = 2.0
 """Timeout in seconds for the linearizable read that confirms that a requested change has already been made."""
+PING_TIMEOUT = 5.0
+"""Seconds that the remaining voters get to answer before one loses its vote. A silent link lasts as long."""
 MEMBER_CHANGE_TIMEOUT = 15.0
 """Default seconds to wait for a membership change.
 
@@ -106,6 +108,7 @@ class Members:
         locate: Callable[[Member], Address] = recorded_address,
         _stored_chain: Callable[[], Sequence[ManifestLink]] = tuple,
         _forget_given_up: Callable[[str], Member | None] = lambda name: None,
+        _answered_since: Callable[[float], frozenset[str]] | None = None,
     ) -> None:
         """Connect the API to its node.
 
@@ -119,6 +122,7 @@ class Members:
             locate: Returns where this node knows a member to be, even if the tables have another address.
             _stored_chain: Returns the manifest chain on this node's disk, which is still readable after its removal.
             _forget_given_up: Makes this node ignore a host that its recovery gave up. Returns None for any other name.
+            _answered_since: Pings the members, and returns those that have answered since a monotonic time.
         """
         self._host = host
         self._resolve = resolve
@@ -131,6 +135,7 @@ class Members:
         self._locate = locate
         self._stored_chain = _stored_chain
         self._forget_given_up = _forget_given_up
+        self._answered_since = _answered_since
 
     def facts(self) -> ClusterFacts:
         """Return the cluster's id, name, product and trust realm.
@@ -532,6 +537,8 @@ class Members:
             if self._quorum is not None:
                 roles.check_change(view, self._quorum(), member, role)
             self.enable_feature(roles.FEATURE)
+            if role == "observer":
+                self._check_others_answer(member)
             try:
                 with exempt_from_once():  # The cached result of an earlier attempt would be its refusal.
                     administer(self._host, ["role", member.node_id, role], author, reason)
@@ -636,6 +643,7 @@ class Members:
             remedy = f"keep {member.name} running, and try again when another member has fetched them"
             check_nothing_lost(files_only_on(member, self._recorded_files, wait_s), remedy)
             self._check_removal(member)  # A member may have stopped during the wait.
+        self._check_others_answer(member)
         self._revoke_spare_tokens(member, author, reason)
         if member.node_id == self._host.id:
             self._renew_without_this_node(author, reason)
@@ -701,6 +709,22 @@ class Members:
         named = view.chain_voters()
         awake = [row.node_id for row in view.live().values() if not row.asleep_since]
         quorum.check_endorsers(member.node_id, named, awake, names)
+
+    def _check_others_answer(self, member: Member) -> None:
+        """Raise `Rejected` if `member` votes, unless a majority of the other voters answers a ping.
+
+        Without that majority the leader would not take the vote. The change would then stay in progress, and block the
+        removal of the voter that is silent.
+        """
+        if self._quorum is None or (answered_since := self._answered_since) is None:
+            return
+        voters = self._quorum().voters
+        if member.node_id not in voters:
+            return
+        since = time.monotonic()
+        if not _wait(lambda: Quorum(voters, answered_since(since)).can_lose(member.node_id), PING_TIMEOUT):
+            names = {row.node_id: row.name for row in read(self._host).members.values()}
+            Quorum(voters, answered_since(since)).check_removal(member.node_id, names)
 
     @draws_one_id
     def replace(

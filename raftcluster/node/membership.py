@@ -84,7 +84,7 @@ class NodeMembership:
         self._listed_observers = roster.observers if roster else frozenset[str]()
 
         # The APIs for operators and applications.
-        voters = EngineVoters(host)
+        voters = EngineVoters(host, mesh)
         resolve = invitation_resolver(facts)
         self.members = Members(
             host,
@@ -98,6 +98,7 @@ class NodeMembership:
             self._locate,
             keystore.readable_chain,
             self._forget_given_up,
+            voters.answered_since,
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(

@@ -18,17 +18,21 @@ from raftcluster.membership.reconciliation.reconciler import VoterStatus
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.node import time_jump
 from raftcluster.transport.certificates import BACKDATED
+from raftcluster.transport.ports import Links
 
 RELINK_SECONDS: Final = 2.0
 """Time that a running member may need to restore a lost link."""
+ACKNOWLEDGE_SECONDS: Final = 5.0
+"""Time that the remaining voters get to acknowledge the log, in each attempt to take a vote."""
 POLL_INTERVAL: Final = 0.02
 
 
 class EngineVoters:
     """Reads and changes the set of voters. Usable from any thread except the tick thread."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, links: Links) -> None:
         self._runtime = runtime
+        self._links = links
 
     def quorum(self) -> Quorum:
         """Return the voters, and the members that are up as this node sees it."""
@@ -51,6 +55,10 @@ class EngineVoters:
             if is_steady or time.monotonic() >= end:
                 return quorum
             threading.Event().wait(POLL_INTERVAL)
+
+    def answered_since(self, since: float) -> frozenset[str]:
+        """Ping the linked members. Return this node and those that have answered since the monotonic time `since`."""
+        return self._runtime.call(lambda replica: self._quorum(replica).up.difference(self._links.probe(since)))
 
     @staticmethod
     def _quorum(replica: Replica) -> Quorum:
@@ -93,22 +101,47 @@ class EngineVoters:
         Raises:
             Unavailable: The change was not committed. Also raised by a leader that is asked to remove itself: it hands
                 over leadership, and its successor makes the change.
-            Rejected: Too few of the remaining voters are up to form a quorum.
+            Rejected: The remaining voters have not shown that they are a quorum.
         """
         if node_id not in self._voters():
             return
         if self._runtime.call(lambda replica: replica.me == node_id and replica.leadership.transfer()):
             raise Unavailable("handing over leadership first", subject=node_id, remedy="the next leader will continue")
-        if self._runtime.call(lambda replica: not self._quorum(replica).can_lose(node_id)):
+        if not self._wait_for_quorum_without(node_id):
             member = self._runtime.query("cluster", ClusterView.read).members.get(node_id)
             name = member.name if member else node_id
             raise rejected(
                 "would-lose-quorum",
-                f"without {name} too few voters are up; it keeps its vote until more are",
+                f"without {name} too few voters are up to date; it keeps its vote until more are",
                 subject=node_id,
                 remedy="start the others",
             )
         self._change(VoterChange("rem", node_id))
+
+    def _wait_for_quorum_without(self, node_id: str) -> bool:
+        """Return True once a majority of the other voters has acknowledged all that is committed at this call.
+
+        That includes the entry that asks for the change. A link alone proves nothing, since it outlasts a silent host.
+        And a change of voters counts as soon as it is appended, so nothing commits until this majority answers.
+        """
+        committed = self._runtime.call(lambda replica: replica.engine.commit_index)
+
+        def sample(replica: Replica) -> tuple[Quorum, Quorum]:
+            engine = replica.engine
+            if not engine.is_leader:
+                raise Unavailable("this node is not the leader", subject=node_id, remedy="the leader will continue")
+            linked = self._quorum(replica)
+            behind = {peer for peer in engine.others if (engine.match_index(peer) or 0) < committed}
+            return linked, Quorum(linked.voters, linked.up - behind)
+
+        end = time.monotonic() + ACKNOWLEDGE_SECONDS
+        while True:
+            linked, up_to_date = self._runtime.call(sample)
+            if up_to_date.can_lose(node_id):
+                return True
+            if not linked.can_lose(node_id) or time.monotonic() >= end:
+                return False
+            threading.Event().wait(POLL_INTERVAL)
 
     def transfer_leadership(self) -> None:
         """If this node is the leader, start transferring leadership to another voter. Raises `Unavailable`."""

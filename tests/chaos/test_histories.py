@@ -20,6 +20,13 @@ def test_generated_histories_cover_every_command_and_failure_mode() -> None:
     assert set(COMMANDS) <= set(vars(Goals))
 
 
+@pytest.mark.parametrize("voters", [3, 4])
+def test_removals_often_follow_the_silence_of_another_voter(voters: int) -> None:
+    first_steps = [history.events[0] for history in HISTORIES if history.voters == voters]
+    manners = [step.manner for step in first_steps if step.command in ("remove", "leave")]
+    assert manners.count("silent") > len(manners) / 4
+
+
 def test_firewall_is_enabled_in_one_of_every_six_scenarios() -> None:
     for first in range(30):
         assert sum("firewall" in each.traits for each in HISTORIES[first : first + 30]) == 5

@@ -16,6 +16,7 @@ HISTORIES = (
     "2: replace mx2 killed, remove mx2 down mx2, join web once, destroy web ctrl-c",
     # A voter still seems to be up when another is removed.
     "4: remove mx2 silent mx4",
+    "3: remove mx2 silent mx3",
 )
 """They are given as texts, because the history of a seed changes with the generator."""
 

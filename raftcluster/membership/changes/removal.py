@@ -1,9 +1,10 @@
 """Removal of a member: it loses its vote, then its links, and finally a new certificate generation leaves it out.
 
-    `Members.remove`           checks that the others can commit without the member (`Quorum`) and that no data
-                               is lost with it (`data_loss`), and proposes `leaving`
-    `decide`, on the leader    removes its vote with `RemoveVoter` (a leader that is being removed transfers
-                               leadership first), and proposes `removed` once that is committed
+    `Members.remove`           checks that the others can commit without the member (`Quorum`), that they
+                               answer, and that no data is lost with it (`data_loss`), and proposes `leaving`
+    `decide`, on the leader    removes its vote with `RemoveVoter` once a majority of the other voters has acknowledged
+                               `leaving` (a leader that is being removed transfers leadership first), and proposes
+                               `removed` once that is committed
     `removed`                  marks the member as removed: from this entry on, none of its keys is accepted
     reconcilers                close their links to it; its own reconciler marks the directory and stops the node
                                (`StopRemoved`)

@@ -110,8 +110,8 @@ def _step(dice: random.Random, command: str, host: str, members: set[str]) -> St
     if command in ("remove", "leave", "replace", "role"):
         weights["lost-after"] *= 3  # A loss matters most when the voters have just changed.
     if command in REMOVALS:
-        # When four voters become three, all three must endorse that.
-        weights["silent"] = 20 if len(members - {OBSERVER}) == 4 else 2
+        # When four voters become three, all three must endorse that. When three become two, both must commit it.
+        weights["silent"] = 20 if len(members - {OBSERVER}) in (3, 4) else 2
     if command == "leave":
         weights["lost-during"] *= 8  # The member that reports the outcome may be gone before it is decided.
     while True:

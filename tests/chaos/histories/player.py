@@ -176,9 +176,12 @@ class Player:
             goal.follow_up(done)
 
     def _remove_despite_silence(self, goal: Goal, silent: Host, member: Host) -> None:
-        """Remove a member just after another has fallen silent for good. A remaining majority must get rid of both."""
+        """Remove a member just after another has fallen silent for good.
+
+        If the running voters are a majority, counting the one that is to leave, they must get rid of both.
+        """
         site = self._site
-        voters = committed_view(member).voters - {goal.leaver.name}
+        voters = committed_view(member).voters
         site.note(f"# {silent.name} falls silent")
         silent.hang()
         pause(self._dice.uniform(0, LONGEST_SILENCE_SECONDS))
