@@ -109,6 +109,37 @@ def after_the_next_step(truth: Situation) -> Situation:
     return replace(truth, standings=rest, voters=rest.keys() & truth.voters, endorsers=rest.keys() & truth.endorsers)
 
 
+@pytest.mark.parametrize("me", ["mx1", "mx2", "mx3"])
+def test_recovery_from_a_stuck_renewal_stops_the_running_quorum_and_readmits_it(me: str) -> None:
+    standings = dict.fromkeys(["mx1", "mx2", "mx3"], MemberStanding.UP) | {"mx4": MemberStanding.SILENT}
+    sample = Situation(me, standings, ["mx1", "mx3", "mx4"], standings, left_out=["mx2"], leaving=["mx2"])
+    assert command_lines(advice_for(sample)["if_gone"]["alternatives"][0]) == [
+        f"mx3# {STOP}",
+        f"mx2# {STOP}",
+        f"mx1# {STOP}",
+        "mx1# raftcluster recover",
+        f"mx1# {START}",
+        "mx1# raftcluster invite mx3",
+        "mx3# raftcluster rejoin --invited ADDRESS",
+        f"mx3# {START}",
+    ]
+
+
+def test_lost_voter_that_a_removal_waits_for_is_not_to_be_removed() -> None:
+    step = advice_for(replace(sample_of(3), leaving=["id1"]).situation(["id3"]))
+    assert command_lines(step["if_gone"]["alternatives"][0]) == [
+        f"mx1# {STOP}",
+        f"mx2# {STOP}",
+        "mx2# raftcluster recover",
+        f"mx2# {START}",
+    ]
+
+
+def test_lost_voter_that_is_being_removed_needs_no_recovery() -> None:
+    step = advice_for(replace(sample_of(3), leaving=["id3"]).situation(["id3"]))
+    assert step["if_gone"]["command"] == "raftcluster members remove mx3"
+
+
 def test_suggested_fix_for_a_diverged_observer_is_to_replace_it() -> None:
     standings = {"mx1": MemberStanding.UP, "web": MemberStanding.FORKED}
     keep = alternative_if(advice_for(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"])), "keep mx1")

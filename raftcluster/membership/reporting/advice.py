@@ -107,6 +107,8 @@ class Situation:
     """Members that cannot endorse the generation that is waiting for endorsements, because it excludes them."""
     has_caught_up: bool = True
     """False if this host's node has never been up to date since it started."""
+    leaving: Collection[str] = ()
+    """The member that is being removed, if any. No other member can be removed before it."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of the given standings. Those most likely to have all the data come first."""
@@ -128,7 +130,9 @@ class Situation:
         """Return True if the members with the given standings suffice to commit and endorse a membership change."""
         present = self.having(*standings)
         signing = [name for name in present if name not in self.left_out]
-        return is_endorsed(self.voters, present) and is_endorsed(self.endorsers or self.voters, signing)
+        staying = [name for name in self.voters if name not in self.leaving] or self.voters
+        can_commit = is_endorsed(self.voters, present) and is_endorsed(staying, present)
+        return can_commit and is_endorsed(self.endorsers or self.voters, signing)
 
     def describe(self, name: str) -> str:
         """Return a sentence that describes the state of the member `name`."""
@@ -511,12 +515,18 @@ def _recover(situation: Situation) -> Step:
         alternatives = [restore_backup(me, Condition("no-member")), join]
         return Step("data-lost", f"{cause}, and no other member has the data", me, alternatives)
 
-    host = survivors[0]
+    host = min(survivors, key=lambda name: name in situation.leaving)
     # `recover` would count a node that is still running, even though it can never participate again.
     running = situation.having(MemberStanding.UNACCEPTED)
     running += [name for name in situation.having(MemberStanding.DAMAGED) if name in situation.behind]
-    commands = [launcher.stop(name) for name in running if name != host]
+    # It also refuses while a quorum runs, even one that can never change the members again.
+    up = situation.having(MemberStanding.UP)
+    quorum = [name for name in up if name not in situation.observers] if is_endorsed(situation.voters, up) else []
+    commands = [launcher.stop(name) for name in (*running, *quorum) if name != host]
     commands += launcher.while_stopped(host, "recover")
+    for name in quorum:
+        if name != host and name not in situation.leaving:
+            commands += _admit(situation, name, host, is_member=False)
     others = sorted(situation.standings.keys() - {host})
     has_all_data = set(situation.voters) == {host} and situation.standings[host] is not MemberStanding.DAMAGED
     loss = _only_on(situation, *others) if others and not has_all_data else None

@@ -203,6 +203,7 @@ class NodeSampler:
             away=away,
             endorsers=frozenset(view.head.content().voters if view.head else ()),
             left_out=view.pending.excluded if view.pending and view.pending.phase == "trust" else (),
+            leaving=[view.removing] if view.removing else (),
             refusals=self._refusals(standings),
             failed_streams=self._failed_streams(observers),
             standings=standings,
