@@ -154,6 +154,7 @@ def remove(name: str, force: bool, reason: str) -> None:
     On a recovered host, NAME may be a host that `recover` gave up. The node then ignores that host.
     """
     removed: Mapping[str, Any]
+    may_miss_it = _may_miss_removal(name)
     try:
         removed = control().members.remove(name, reason=reason, author=author(), force=force)
     except NotRunning:
@@ -161,7 +162,8 @@ def remove(name: str, force: bool, reason: str) -> None:
             raise
         removed = own
     else:
-        _warn_of_missed_removal(removed["name"])
+        if may_miss_it:
+            _warn_of_missed_removal(removed["name"])
     name = removed["name"]
     if removed["role"] != "removed":
         done = f"removed {name}"
@@ -172,8 +174,15 @@ def remove(name: str, force: bool, reason: str) -> None:
     output.result(removed, f"{done}\n{_how_to_clear(name)}")
 
 
+def _may_miss_removal(name: str) -> bool:
+    """Return False only if the member itself answers. A link proves nothing, because it outlasts a silent host."""
+    try:
+        return not control().call("members.is_following", name=name)
+    except RaftclusterError:  # The node may be older. Any other error is for the removal to report.
+        return True
+
+
 def _warn_of_missed_removal(name: str) -> None:
-    """Warn after every removal, because a link outlasts a silent host, and so does not prove that it was told."""
     progress(
         f"if {name} was down or unreachable, it could not be told, and may keep answering without a quorum: "
         "take its node out of Postfix or your application there, and clear that host"
@@ -216,6 +225,7 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     OLD may be down, and NEW may be the same name as OLD. As with `invite`, only the token is written to standard
     output. If the command is interrupted, run it again to get the token.
     """
+    may_miss_it = _may_miss_removal(old)
     try:
         invited = control().members.replace(old, new, ttl, addresses, reason=reason, author=author(), force=force)
     except Rejected as error:
@@ -226,7 +236,8 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     else:
         _warn_of_omitted_addresses(invited, addresses)
         output.result(invited, partial(_show_replacement, old))
-        _warn_of_missed_removal(old)
+        if may_miss_it:
+            _warn_of_missed_removal(old)
 
 
 def _show_replacement(old: str, invited: IssuedInvitationDict) -> None:

@@ -73,7 +73,7 @@ RELEASES: Final = (
     ),
     Additions("0.7", minor=6, calls=["teardown.destroy_this_host"], arguments={"logs.lines": ["own_only"]}),
     Additions("0.8", minor=7, calls=["config.updates", "status.metrics"], arguments={}),
-    Additions("1.0", minor=8, calls=["greylist.check_many"], arguments={}),
+    Additions("1.0", minor=8, calls=["greylist.check_many", "members.is_following"], arguments={}),
 )
 MINOR: Final = RELEASES[-1].minor
 

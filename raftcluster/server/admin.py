@@ -76,6 +76,13 @@ def _replace(node: CoreNode, *, old: str, new: str, ttl_s: float = HOUR, **optio
     return _invitation(node, new, node.members.replace(old, new, ttl_s, **options))
 
 
+def _is_following(node: CoreNode, *, name: str) -> bool:
+    node_id = node.members.get(name).node_id
+    status = next((row["status"] for row in node.overview()["members"] if row["id"] == node_id), None)
+    age = status.get("state_age") if status else None
+    return age is not None and age <= limits.LINK_IDLE_SECONDS
+
+
 def _invitation(node: CoreNode, name: str, token: object) -> Value:
     own = node.members.get(node.id)
     invitation = {"name": name, "token": str(token), "host": own.host, "port": own.port}
@@ -141,6 +148,10 @@ class RemoteMembers(ApiPart):
         Returns:
             The `name`, the secret `token`, and the `host` and `port` at which to join.
         """
+
+    @CALLS.declared("members.is_following", _is_following)
+    def _is_following(self, name: str) -> bool:
+        """Return True if the member answers now, and has recently been up to date with the leader."""
 
     @CALLS.declared("members.remove")
     @draws_one_id

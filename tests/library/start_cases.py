@@ -91,7 +91,7 @@ LEFT_OUT = {
         backups: schedule
         certs: abort export progress rotate verify wait
         logs: lines
-        members: confirm_clock invite move prefer remove rename rename_product replace set_role
+        members: confirm_clock invite is_following move prefer remove rename rename_product replace set_role
         quarantine: census copies export release_alone
         status: watch
         teardown: destroy_this_host plan

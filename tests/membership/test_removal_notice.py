@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,7 @@ import pytest
 from raftcluster import Service
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.state.tables import ClusterView
+from raftcluster.server.control_server import ControlServer
 from raftcluster.storage.directory import knows_removal
 from raftcluster.testing import Cluster
 from tests.support import clusters
@@ -30,9 +33,10 @@ def test_observer_is_notified_of_its_removal_without_polling(tmp_path: Path, mon
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize(
-    ("command", "is_down"), [("remove mx2", False), ("remove mx2", True), ("replace mx2 mx3 --address 127.0.0.1", True)]
+    ("command", "is_down"),
+    [*product(["remove mx2", "replace mx2 mx3 --address 127.0.0.1"], [False, True]), ("remove mx0", False)],
 )
-def test_removal_warns_that_the_host_may_not_have_been_told(tmp_path: Path, command: str, is_down: bool) -> None:
+def test_removal_warns_only_if_the_host_may_not_have_been_told(tmp_path: Path, command: str, is_down: bool) -> None:
     with clusters.Cluster(tmp_path, 3) as cluster:
         eventually(lambda: len(cluster.nodes[0].query("cluster", ClusterView.read).chain_voters()) == 3, SECONDS)
         if is_down:
@@ -40,7 +44,22 @@ def test_removal_warns_that_the_host_may_not_have_been_told(tmp_path: Path, comm
         cluster.stop(0)
         with Service(cluster.path(0), policy=None, ready_seconds=SECONDS) as service:
             eventually(lambda: sum(not row["linked"] for row in service.node.status()["members"]) == is_down, SECONDS)
+            service.node.config.set("caught-up", 1)
             done = run(cluster.path(0), "members", *command.split())
         assert done.returncode == 0, done.stderr
+        assert ("was down or unreachable" in done.stderr) == is_down
+        assert ("Postfix" in done.stderr) == is_down
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_removal_warns_of_a_host_that_is_linked_but_does_not_answer(tmp_path: Path, monkeypatch) -> None:
+    with clusters.Cluster(tmp_path, 3) as cluster:
+        node = cluster.nodes[0]
+        eventually(lambda: len(node.query("cluster", ClusterView.read).chain_voters()) == 3, SECONDS)
+        monkeypatch.setattr(cluster.nodes[2]._overview, "_is_started", False)
+        with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
+            server.start()
+            done = run(cluster.path(0), "members", "remove", "mx2")
+        assert done.returncode == 0, done.stderr
         assert "if mx2 was down or unreachable" in done.stderr
-        assert "Postfix" in done.stderr

@@ -31,6 +31,7 @@ RIGHTS = {
     "": """members.invite members.remove members.replace members.move members.set_role members.rename
         members.confirm_clock members.rename_product backup backups.schedule backups.cancel tokens.list tokens.revoke
         certs.rotate certs.abort certs.wait certs.verify certs.export teardown.plan teardown.progress destroy bury
-        teardown.destroy_this_host web.token web.revoke quarantine.export quarantine.release_alone quarantine.census""",
+        teardown.destroy_this_host web.token web.revoke quarantine.export quarantine.release_alone quarantine.census
+        members.is_following""",
 }
 """The calls, by the groups that may make them. The control socket has all."""
