@@ -2,12 +2,13 @@
 
 import asyncio
 import logging
+import math
 import subprocess
 import sys
 import threading
 import traceback
 import unittest  # noqa: TID251 - Applications test with assertLogs.
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from types import SimpleNamespace
 
@@ -20,6 +21,7 @@ from raftcluster.internal.reporting import log_queue
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.reporting.loggers import get_logger, queue_foreign_loggers, queued_logging
 from raftcluster.internal.retries import request_ids
+from raftcluster.mail.greylist.machine.check import Mail
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
@@ -115,15 +117,103 @@ def test_logging_is_synchronous_in_a_test_cluster(handler, monkeypatch):
         assert on_library_thread(log_and_read_records) == ["at once"]
 
 
-def test_worker_warns_of_unchecked_mail_on_the_callers_thread(handler, tmp_path, monkeypatch):
-    """Regression test: the warning was queued, so a `multiprocessing` child could exit without it."""
-    monkeypatch.setattr("raftcluster.mail.greylist.worker._warnings._seconds", 0)
-    seen = []
-    handler.filters = [lambda record: seen.append((record.getMessage(), threading.current_thread()))]
+MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+MAILS = [Mail(MAIL["client"], None, MAIL["sender"], MAIL["recipient"])]
+CHECKS = {
+    "check": lambda greylist: greylist.check(**MAIL),
+    "acheck": lambda greylist: asyncio.run(greylist.acheck(**MAIL)),
+    "submit": lambda greylist: greylist.submit(lambda *_: None, **MAIL),
+    "check_many": lambda greylist: greylist.check_many(MAILS),
+    "acheck_many": lambda greylist: asyncio.run(greylist.acheck_many(MAILS)),
+    "submit_many": lambda greylist: greylist.submit_many(lambda *_: None, MAILS),
+}
+
+
+@contextmanager
+def no_handler_and_no_wait(handler, monkeypatch):
+    """Assert that the block logs, and that its thread neither runs the handler nor waits for the queue."""
+    caller, threads, waiters = threading.current_thread(), [], []
+    handler.filters = [lambda _: threads.append(threading.current_thread())]
     handler.take_over()
-    with Worker(tmp_path / "absent.sock", patience=0.01) as worker:
-        worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
-        assert [thread for text, thread in seen if "without greylisting" in text] == [threading.current_thread()]
+    with monkeypatch.context() as patch:
+        patch.setattr(process_queue(), "_grace_renewal", -math.inf)
+        patch.setattr(process_queue(), "_grace_failed_at", None)
+        patch.setattr(process_queue(), "_tests", set())
+        patch.setattr(process_queue(), "_wait", lambda _: waiters.append(threading.current_thread()))
+        yield
+    eventually(lambda: threads)
+    assert caller not in threads
+    assert caller not in waiters
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call", CHECKS)
+def test_check_of_a_worker_without_its_node_runs_no_handler(handler, tmp_path, monkeypatch, call):
+    monkeypatch.setattr("raftcluster.mail.greylist.worker._warnings._seconds", 0)
+    with Worker(tmp_path / "absent.sock", patience=0.01) as worker, no_handler_and_no_wait(handler, monkeypatch):
+        CHECKS[call](worker.greylist)
+
+
+@pytest.mark.slow
+def test_check_of_a_node_runs_no_handler_whatever_logs_in_it(handler, monkeypatch):
+    with testing.Cluster(1, replay=False) as cluster:
+        greylist = cluster[0].greylist
+        prepare = greylist._pipeline.prepare
+
+        def log_and_prepare(*arguments):
+            log.warning("plain")
+            with queued_logging():
+                log.warning("queued")
+            return prepare(*arguments)
+
+        monkeypatch.setattr(greylist._pipeline, "prepare", log_and_prepare)
+        for check in CHECKS.values():
+            with no_handler_and_no_wait(handler, monkeypatch):
+                check(greylist)
+
+
+def test_check_does_not_stand_in_for_a_queue_without_a_thread(monkeypatch):
+    def refuse(*_):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(log_queue, "start_without_context", refuse)
+    queue, delivered = log_queue.LogQueue(), []
+    record = logging.makeLogRecord({"levelno": logging.WARNING})
+    log_queue.promises_verdict(lambda: queue.put(delivered.append, record))()
+    assert delivered == []
+    queue.flush()
+    assert len(delivered) == 1
+
+
+MULTIPROCESSING_PROGRAM = """
+import logging, multiprocessing, multiprocessing.util, sys, threading
+import raftcluster
+
+is_exiting = threading.Event()
+
+class Handler(logging.Handler):
+    def emit(self, record):
+        is_exiting.wait()
+        for number in range(1_000_000):  # Without a flush, the child is gone before this ends.
+            pass
+        print(record.getMessage(), flush=True)
+
+def check():
+    multiprocessing.util.Finalize(None, is_exiting.set, exitpriority=0)
+    worker = raftcluster.Worker(sys.argv[1], patience=0.01)
+    worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+
+logging.root.addHandler(Handler())
+child = multiprocessing.get_context("fork").Process(target=check, daemon=True)
+child.start()
+child.join(20)
+"""
+
+
+@pytest.mark.slow
+def test_multiprocessing_child_does_not_exit_without_its_warning_of_unchecked_mail(tmp_path):
+    command = [sys.executable, "-c", MULTIPROCESSING_PROGRAM, str(tmp_path / "absent.sock")]
+    assert "without greylisting" in subprocess.check_output(command, text=True, timeout=SECONDS)
 
 
 def test_faulty_filter_does_not_fail_the_caller(handler, capsys):
@@ -133,12 +223,13 @@ def test_faulty_filter_does_not_fail_the_caller(handler, capsys):
     assert "cannot log 'direct'" in capsys.readouterr().err
 
 
-def test_handler_finds_the_caller_on_the_stack_as_loguru_does(handler):
-    stack = []
-    handler.addFilter(lambda _: stack.extend(traceback.extract_stack()[:-1]))
+def test_record_names_its_caller_and_the_stack_names_the_real_files(handler):
+    stack, places = [], []
+    handler.addFilter(lambda record: places.append(record.pathname) or stack.extend(traceback.extract_stack()))
     handler.take_over()
     log.warning("direct")
-    assert [each.filename for each in stack if each.filename != logging.__file__][-1] == __file__
+    assert places == [__file__]
+    assert [each.filename for each in stack if each.name == "_route"] == [get_logger.__code__.co_filename]
 
 
 def test_handler_on_the_callers_thread_is_outside_its_once_block(handler):

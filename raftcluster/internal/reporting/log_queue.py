@@ -22,7 +22,8 @@ from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
 from queue import SimpleQueue
-from typing import Final
+from types import CodeType, FrameType
+from typing import Final, TypeVar
 
 from raftcluster.internal.concurrency.context_variables import start_without_context
 
@@ -43,9 +44,11 @@ TEST_GRACE_SECONDS: Final = 0.25
 """Replaces `GRACE_SECONDS` while a test cluster is open. Shorter than an election timeout."""
 
 Destination = Callable[[logging.LogRecord], object]
+F = TypeVar("F", bound=Callable[..., object])
 
 _THREAD_NAME: Final = "raftcluster-logging"
 _IMMUTABLE: Final = (str, int, float, bool, bytes, type(None))
+_verdict_calls: Final[set[CodeType]] = set()
 
 
 class LogQueue:
@@ -68,6 +71,9 @@ class LogQueue:
         self._grace_failed_at: int | None = None
         self._grace_left = 0.0
         self._grace_renewal = -math.inf
+        # A child of `multiprocessing` skips the exit handlers, but runs these finalizers, the lowest priority last.
+        if finalize := getattr(sys.modules.get("multiprocessing.util"), "Finalize", None):
+            finalize(None, self.flush, exitpriority=-sys.maxsize)
 
     def put(self, destination: Destination, record: logging.LogRecord) -> None:
         """Have `destination` called with a snapshot of the record, or count the record if the queue is full."""
@@ -88,12 +94,12 @@ class LogQueue:
         self.wait_briefly()
 
     def wait_briefly(self) -> None:
-        """Give the handlers a moment to catch up, unless this thread is the library's or runs an event loop.
+        """Give the handlers a moment to catch up, unless this thread `must_not_wait`.
 
         With prompt handlers, a call's records thus come before whatever its caller does next, such as logging, forking
         or `os._exit`. Within `testing`, every thread waits.
         """
-        may_wait = bool(self._tests) or not is_shared_thread()
+        may_wait = bool(self._tests) or not must_not_wait()
         if not may_wait or self.is_delivering() or self._grace_failed_at == self._finished:
             return
         began = time.monotonic()
@@ -175,7 +181,7 @@ class LogQueue:
             start_without_context(_THREAD_NAME, partial(self._consume, threading.get_native_id()))
         except RuntimeError:
             # The process is exiting, or may not have threads. Only the application's own thread can stand in.
-            if not is_library_thread():
+            if not is_library_thread() and not _owes_verdict():
                 self._consume(threading.get_native_id())
 
     def _consume(self, starter: int) -> None:
@@ -238,7 +244,28 @@ def is_library_thread() -> bool:
     return threading.current_thread().name.startswith("raftcluster-")
 
 
-def is_shared_thread() -> bool:
+def promises_verdict(function: F) -> F:
+    """Mark a function that owes its caller a verdict by a deadline, so that nothing it calls waits for a log handler.
+
+    The function is not wrapped, because checks are frequent and records are rare. Each record searches the stack.
+    """
+    _verdict_calls.add(function.__code__)
+    return function
+
+
+def must_not_wait() -> bool:
+    """Return True if a slow handler on the current thread would delay other callers, or a verdict."""
+    return _is_shared_thread() or _owes_verdict()
+
+
+def _owes_verdict() -> bool:
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001
+    while frame is not None and frame.f_code not in _verdict_calls:
+        frame = frame.f_back
+    return frame is not None
+
+
+def _is_shared_thread() -> bool:
     """Return True if the current thread serves many callers: it runs an event loop, or it is the library's."""
     try:
         sys.modules["asyncio"].get_running_loop()  # A blocking worker does not load asyncio.

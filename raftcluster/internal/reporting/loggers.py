@@ -1,7 +1,8 @@
-"""The library's loggers, which queue a record if a slow handler would delay anyone but the caller that logs it.
+"""The library's loggers, which queue a record if a slow handler would delay a verdict or another caller.
 
-That applies to the library's threads, to event loops, and within `queued_logging`. Any other record is handled at
-once, so that the handlers see the caller's thread and stack, and the process cannot exit without it.
+That applies to the library's threads, to event loops, to calls marked `promises_verdict`, and within `queued_logging`.
+Any other record is handled at once, so that the handlers see the caller's thread and stack, and the process cannot exit
+without it.
 
 The loggers are those of `logging.getLogger`, with their `handle` method replaced. The usual `QueueHandler`
 would not do for a library: `dictConfig` and `assertLogs` remove it, it needs `propagate` turned off, and it misses a
@@ -22,7 +23,7 @@ from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.reporting.log_queue import (
     application_context,
     is_library_thread,
-    is_shared_thread,
+    must_not_wait,
     process_queue,
     report_failure,
 )
@@ -36,7 +37,7 @@ _is_queuing: Final = ContextVar("raftcluster.is_queuing_records", default=False)
 def get_logger(name: str) -> logging.Logger:
     """Return the logger `name`, and queue its records wherever others would wait for a handler."""
     logger = logging.getLogger(name)
-    vars(logger)["handle"] = partial(_route, logger, lambda: _is_queuing.get() or is_shared_thread())
+    vars(logger)["handle"] = partial(_route, logger, lambda: _is_queuing.get() or must_not_wait())
     return logger
 
 
@@ -76,7 +77,7 @@ class QueuedHandler(logging.Handler):
 
 
 def _route(logger: logging.Logger, must_queue: Callable[[], bool], record: logging.LogRecord) -> None:
-    """Replace a logger's `handle` method. A faulty handler does not fail the call, which may be a check of mail."""
+    """Replace a logger's `handle` method. A faulty handler does not fail the call that logs."""
     if must_queue():
         _enqueue(logger, record)
         return
@@ -87,10 +88,6 @@ def _route(logger: logging.Logger, must_queue: Callable[[], bool], record: loggi
             type(logger).handle(logger, record)
     except Exception:  # noqa: BLE001 - The application's handlers and filters may raise anything.
         report_failure(record)
-
-
-# loguru attributes a record to the first frame that is not in the file of `logging`, so this one must count as such.
-_route.__code__ = _route.__code__.replace(co_filename=logging.__file__)
 
 
 def _enqueue(logger: logging.Logger, record: logging.LogRecord) -> None:

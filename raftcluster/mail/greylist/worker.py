@@ -27,6 +27,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
+from raftcluster.internal.reporting.log_queue import promises_verdict
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
@@ -98,6 +99,7 @@ class WorkerGreylist(RemoteGreylist):
         # The last answer and its verdict, cached because simultaneous first attempts get identical answers.
         self._last: tuple[Value, Verdict | None] = ([], None)
 
+    @promises_verdict
     def check(
         self,
         *,
@@ -137,6 +139,7 @@ class WorkerGreylist(RemoteGreylist):
             return self._without_node(connection, _to_mail(fields), error)
         return self._verdict(connection, fields, kind, value)
 
+    @promises_verdict
     async def acheck(
         self,
         *,
@@ -159,6 +162,7 @@ class WorkerGreylist(RemoteGreylist):
             return self._without_node(connection, _to_mail(fields), error)
         return self._verdict(connection, fields, kind, value)
 
+    @promises_verdict
     def submit(
         self,
         callback: Callable[[Verdict | None, RaftclusterError | None], None],
@@ -192,6 +196,7 @@ class WorkerGreylist(RemoteGreylist):
         connection.check_room(1)
         connection.send(outgoing, partial(self._call_back, callback, connection, fields))
 
+    @promises_verdict
     def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Run `check` for several mails.
 
@@ -222,6 +227,7 @@ class WorkerGreylist(RemoteGreylist):
             verdicts += sheet.verdicts()
         return verdicts
 
+    @promises_verdict
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """The asyncio version of `check_many`."""
         mails = to_mails(mails)
@@ -249,6 +255,7 @@ class WorkerGreylist(RemoteGreylist):
             verdicts += sheet.verdicts()
         return verdicts
 
+    @promises_verdict
     def submit_many(self, callback: OnAnswers, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> None:
         """Start checks for several mails, and return without waiting for the verdicts.
 
