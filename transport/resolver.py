@@ -86,7 +86,7 @@ class MemberResolver:
         deadline = time.monotonic() + ANSWER_SECONDS
         found = sockets.look_up(host)
         # glibc reports success if only one of its A and AAAA queries is answered. So a family that is missing from the
-        # answer is kept, until a query for it alone shows that its records are gone.
+        # answer is kept, until it is certain that the name has no such address.
         versions = {ip_address(each).version for each in found}
         missing = [each for each in self._known.get(host, []) if ip_address(each).version not in versions]
         self._known[host] = [*found, *missing]

@@ -41,6 +41,7 @@ It leaves the choice of the source port to `connect`, as for an unbound socket.
 """
 _LISTENING: Final = "0A"
 _GLOBAL_SCOPE: Final = "00"
+_HOSTS_FILE: Final = Path("/etc/hosts")
 _ROUND_TRIPS: Final = Struct("=68xI76xI")
 """Extracts `tcpi_rtt` and `tcpi_min_rtt`, in microseconds, from Linux's `struct tcp_info`."""
 _WINDOW_PROBES: Final = Struct("=4xB19xI")
@@ -322,12 +323,26 @@ def look_up(host: str) -> list[str]:
 
 
 def lacks_family(host: str, version: int) -> bool:
-    """Return True if `host` is known to have no address of this IP version, and False if in doubt. Blocks on DNS."""
+    """Return True if `host`, whose lookup gave no address of this IP version, has none. Return False if in doubt.
+
+    Blocks on DNS, unless the name is in /etc/hosts. The file's answer is always complete, and a query for the other
+    family would go on to a name server that the site may not have.
+    """
+    if _is_in_hosts_file(host):
+        return True
     try:
         socket.getaddrinfo(host, 1, family=socket.AF_INET if version == 4 else socket.AF_INET6)
     except OSError as error:
         return error.errno in (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
     return False
+
+
+def _is_in_hosts_file(host: str) -> bool:
+    try:
+        lines = _HOSTS_FILE.read_text(errors="replace").lower().splitlines()
+    except OSError:
+        return False
+    return any(host.lower() in line.partition("#")[0].split()[1:] for line in lines)
 
 
 def name_of(address: str) -> str:

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import json
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from socketserver import BaseRequestHandler, UDPServer
+from threading import Thread
 
+import dns.message
+import dns.rcode
+import dns.rdatatype
+import dns.rrset
 import pytest
 
 from raftcluster.storage.directory import DataDirectory
@@ -35,6 +41,31 @@ def write_names(hosts, addresses):
     for number in hosts.numbers:
         lines = [f"{address} mx{each}.test\n" for each, address in {**addresses, number: "127.0.1.1"}.items()]
         Path("/etc/netns", hosts.namespace(number), "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+
+
+@contextmanager
+def name_server_with_only_ipv6(hosts, number, address):
+    """Run a name server on a host's loopback address. It answers AAAA queries with `address`, and fails all others."""
+
+    class Handler(BaseRequestHandler):
+        def handle(self):
+            data, sock = self.request
+            query = dns.message.from_wire(data)
+            response = dns.message.make_response(query, recursion_available=True)
+            if query.question[0].rdtype == dns.rdatatype.AAAA:
+                response.answer.append(dns.rrset.from_text(query.question[0].name, 0, "IN", "AAAA", address))
+            else:
+                response.set_rcode(dns.rcode.SERVFAIL)
+            sock.sendto(response.to_wire(), self.client_address)
+
+    with hosts.inside(number):
+        server = UDPServer(("127.0.0.1", 53), Handler)
+    with server:
+        Thread(target=server.serve_forever).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
 
 
 def form(first, second, undo):
@@ -83,7 +114,8 @@ def test_members_mail_is_exempt_after_a_restart_without_its_name(pair, tmp_path)
         eventually(lambda: rule() == "member")
 
 
-def test_firewall_keeps_the_ipv4_address_of_a_member_while_only_its_ipv6_address_resolves(pair, tmp_path):
+@pytest.mark.parametrize("source", ["name server", "hosts file"])
+def test_firewall_keeps_a_members_ipv4_address_only_while_the_query_for_it_fails(pair, tmp_path, source):
     write_names(pair, {each: pair.address(each) for each in pair.numbers})
     first, second = (RaftNode(pair, number, tmp_path) for number in pair.numbers)
 
@@ -96,8 +128,11 @@ def test_firewall_keeps_the_ipv4_address_of_a_member_while_only_its_ipv6_address
         second.kill()  # A link would get its address admitted in any case.
         first.kill()
 
-        # The query for IPv4 alone goes on to the name server, which does not answer.
-        write_names(pair, {2: "fd00:77::2"})
+        if source == "hosts file":
+            write_names(pair, {2: "fd00:77::2"})
+        else:
+            write_names(pair, {})
+            undo.enter_context(name_server_with_only_ipv6(pair, 1, "fd00:77::2"))
         first.launch()
         eventually(lambda: "fd00:77::2" in admitted())
-        assert pair.address(2) in admitted()
+        assert (pair.address(2) in admitted()) == (source == "name server")

@@ -51,6 +51,32 @@ def test_address_family_is_forgotten_only_if_the_name_server_denies_it(monkeypat
     assert names.addresses("mx1.test") == ([answered, missing] if is_kept else [answered])
 
 
+@pytest.mark.parametrize(
+    ("line", "is_listed"),
+    [
+        ("192.0.2.2 mx1.test", True),
+        ("192.0.2.2\tmx1 MX1.Test# moved", True),
+        ("192.0.2.9 mx1.test.example # mx1.test", False),
+    ],
+)
+def test_name_in_the_hosts_file_needs_no_name_server_to_lose_a_family(monkeypatch, tmp_path, line, is_listed):
+    real = socket.getaddrinfo
+    queries = []
+
+    def answer_without_ipv6(host, port, family=socket.AF_UNSPEC, **options):
+        if family == socket.AF_INET6:
+            queries.append(host)
+            raise socket.gaierror(socket.EAI_AGAIN, "no name server")
+        return real("192.0.2.2", port, **options)
+
+    (tmp_path / "hosts").write_bytes(b"# caf\xe9\n\n" + line.encode())
+    monkeypatch.setattr(sockets, "_HOSTS_FILE", tmp_path / "hosts")
+    monkeypatch.setattr(socket, "getaddrinfo", answer_without_ipv6)
+    names = MemberResolver({"mx1.test": ["2001:db8::1", "192.0.2.1"]})
+    assert names.addresses("mx1.test") == (["192.0.2.2"] if is_listed else ["192.0.2.2", "2001:db8::1"])
+    assert queries == ([] if is_listed else ["mx1.test"])
+
+
 def test_ip_address_is_not_stored():
     names = MemberResolver({})
     assert names.addresses("192.0.2.1") == OLD
