@@ -286,6 +286,31 @@ def test_follower_vouches_for_its_age_for_as_long_as_it_hears_the_leader() -> No
         assert is_read_within(cluster, "n2", 1.5)
 
 
+def test_answered_read_index_vouches_for_the_follower_without_another_append() -> None:
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(["n1", "n2"], rounds=100)
+    cluster.take_queued("n1", "n3")
+    cluster.run_rounds(THREE, rounds=5)
+    cluster.run_rounds(["n1", "n2"], rounds=100)
+    cluster.take_queued("n1", "n3")
+    assert not is_read_within(cluster, "n3", 2.0)
+
+    answers: list[bool] = []
+    cluster.nodes["n3"].queries.ask(lambda: answers.append(True), lambda _: answers.append(False), within=None)
+    cluster.deliver_queued("n3", "n1")
+    cluster.run_rounds(["n1", "n2"], rounds=2)
+    for message in cluster.take_queued("n1", "n3"):
+        if message["type"] == "read_at":  # The leader is lost before its next append.
+            cluster.nodes["n3"].deliver("n1", message)
+    cluster.nodes["n3"].step()
+    assert answers == [True]
+    assert is_read_within(cluster, "n3", 2.0)
+
+    cluster.clock.now += 2.0
+    assert not is_read_within(cluster, "n3", 2.0)
+
+
 def test_leader_ages_while_its_host_is_suspended() -> None:
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
