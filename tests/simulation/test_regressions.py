@@ -311,6 +311,22 @@ def test_answered_read_index_vouches_for_the_follower_without_another_append() -
     assert not is_read_within(cluster, "n3", 2.0)
 
 
+def test_follower_that_has_just_started_needs_no_round_trip_to_vouch_for_its_age() -> None:
+    cluster = GuardedCluster(THREE)
+    started_at = cluster.clock.now
+    cluster.elect("n1", ["n2"])
+    while cluster.nodes["n3"].queries.staleness() == float("inf"):
+        cluster.run_rounds(["n1", "n2"], rounds=1)
+        cluster.deliver_queued("n3", "n1")
+        cluster.deliver_queued("n1", "n3")
+        cluster.tick("n3")
+
+    # The leader is lost as soon as n3 has its data. The appends may have been delayed, but not from before its start.
+    uptime = cluster.clock.now - started_at
+    assert is_read_within(cluster, "n3", uptime + 1.0)
+    assert not is_read_within(cluster, "n3", uptime - 0.01)
+
+
 def test_leader_ages_while_its_host_is_suspended() -> None:
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
