@@ -18,7 +18,7 @@ from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.machines.row_index import Index, row_index
 from raftcluster.machine import Tables
 from raftcluster.objects.expiries import ExpiryIndex
-from raftcluster.objects.gaps import Gaps
+from raftcluster.objects.gaps import GAP_ROWS, Gaps
 from raftcluster.objects.keys import decode_key
 from raftcluster.objects.row_format import (
     AFTER_LASTING_ROWS,
@@ -105,27 +105,47 @@ class ObjectRows:
     def page(self, start: bytes, stop: bytes, limit: int) -> Page:
         """Return one page of the rows with start <= key < stop.
 
-        Scans up to `limit` rows, or fewer if they are large or a gap follows, and omits expired ones. A page may
-        therefore be empty even though it is not the last.
+        Scans up to `limit` rows, or fewer if they are large, and omits expired ones. A page may therefore be empty even
+        though it is not the last.
         """
-        limit = min(limit, limits.OBJECT_PAGE_ROWS)
-        gaps = self._gaps()
-        first, end = gaps.first_stretch(start, stop) if gaps else (start, stop)
-        examined, is_complete = _examined(self.tables.scan(ROWS, first, end, limit) if first < end else [], limit)
-        if not is_complete:
-            end = examined[-1][0] + b"\0"
-        return self._live_rows(first, end, examined), None if is_complete and end == stop else end
+        return self._page(start, stop, limit, reverse=False)
 
     def page_back(self, start: bytes, stop: bytes, limit: int) -> Page:
         """Like `page`, but scan backward from the end of the range, so that the last row comes first."""
+        return self._page(start, stop, limit, reverse=True)
+
+    def _page(self, start: bytes, stop: bytes, limit: int, *, reverse: bool) -> Page:
+        """Fill a page from the stretches between the gaps. A gap counts as `GAP_ROWS` rows toward the limit.
+
+        A page does not end at a gap, because each page may cost a handle a round trip to the leader.
+        """
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
+        room = OBJECT_PAGE_BYTES
         gaps = self._gaps()
-        first, end = gaps.last_stretch(start, stop) if gaps else (start, stop)
-        examined, is_complete = _examined(scan_back(self.tables, ROWS, first, end, limit) if first < end else [], limit)
-        if not is_complete:
-            first = examined[-1][0]
-        rows = self._live_rows(first, end, examined[::-1])
-        return rows[::-1], None if is_complete and first == start else first
+        page: list[tuple[bytes, bytes]] = []
+        while True:
+            first, end = (gaps.last_stretch if reverse else gaps.first_stretch)(start, stop) if gaps else (start, stop)
+            if first >= end:
+                return page, None
+            if reverse:
+                found = scan_back(self.tables, ROWS, first, end, limit)
+            else:
+                found = self.tables.scan(ROWS, first, end, limit)
+            examined = _cut_to_page(found, room)
+            is_complete = len(examined) == len(found) < limit
+            if reverse:
+                stop = first if is_complete else examined[-1][0]
+                page += reversed(self._live_rows(stop, end, examined[::-1]))
+            else:
+                start = end if is_complete else examined[-1][0] + b"\0"
+                page += self._live_rows(first, start, examined)
+            if is_complete and start == stop:
+                return page, None
+            limit -= len(examined) + GAP_ROWS
+            if is_complete:
+                room -= sum(len(key) + len(row) for key, row in examined)
+            if not is_complete or limit <= 0 or room <= 0:
+                return page, stop if reverse else start
 
     def snapshot(self, spans: Iterator[Span], first: bytes, end: bytes, reverse: bool) -> Iterator[Span]:
         """Return the lazily read `spans` of a table, without the effect of writes that follow the first read."""
@@ -183,7 +203,7 @@ class ObjectRows:
             return None
         start = prefix + NUMBER.pack(after + 1)
         stop = prefix + NUMBER.pack(counts.last_change + 1)
-        found = _cut_to_page(self.tables.scan(CHANGES, start, stop, limit)) if start < stop else []
+        found = _cut_to_page(self.tables.scan(CHANGES, start, stop, limit), OBJECT_PAGE_BYTES) if start < stop else []
         changes = (unpack(packed) for _, packed in found)
         return [(number, key, row) for number, (key, row) in enumerate(changes, after + 1)]
 
@@ -367,17 +387,11 @@ def _with_due_time(row: bytes, due: bytes) -> bytes:
     return row[: DUE_TIME_IN_ROW.start] + due + row[DUE_TIME_IN_ROW.stop :]
 
 
-def _examined(found: list[tuple[bytes, bytes]], limit: int) -> tuple[list[tuple[bytes, bytes]], bool]:
-    """Return the rows of a scan for `limit` rows that fit in a page, and whether its range has no others."""
-    rows = _cut_to_page(found)
-    return rows, len(rows) == len(found) < limit
-
-
-def _cut_to_page(rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """Return the leading rows, up to and including the one that reaches `OBJECT_PAGE_BYTES`."""
+def _cut_to_page(rows: list[tuple[bytes, bytes]], room: int) -> list[tuple[bytes, bytes]]:
+    """Return the leading rows, up to and including the one that reaches `room` bytes."""
     size = 0
     for number, (key, row) in enumerate(rows, 1):
         size += len(key) + len(row)
-        if size >= OBJECT_PAGE_BYTES:
+        if size >= room:
             return rows[:number]
     return rows

@@ -5,7 +5,7 @@ import random
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 import pytest
 
@@ -160,6 +160,36 @@ def test_live_rows_and_new_rows_among_the_expired_ones_cost_no_second_pass(table
         table[f"k{call * 100:04}+"] = 1
         assert len(list(table.keys())) == EXPIRED // 200 + call + 1
     assert len(scanned) <= EXPIRED + CALLS * ROWS_PER_CALL
+
+
+def read_pages(tables, reverse):
+    """Return the pages of the whole table, each of which would cost a handle one round trip."""
+    frame = ReadFrame(tables, 1000)
+    first, end = bind(frame)._type.to_range(None, None, None)
+    pages = []
+    while first is not None and end is not None:
+        found, position = (frame.page_back if reverse else frame.page)(first, end, 200)
+        pages.append(found)
+        first, end = (first, position) if reverse else (position, end)
+    return pages
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_gaps_do_not_add_pages_to_an_iteration(tables, monkeypatch, reverse):
+    table = bind(command_frame(tables, 0))
+    for number in range(1000):
+        table.set(f"k{number:04}", 0, ttl=1 if number % 20 else None)
+    without_gaps = read_pages(tables, reverse)
+    with_gaps = read_pages(tables, reverse)
+    assert [*chain(*with_gaps)] == [*chain(*without_gaps)]
+    assert len(with_gaps) <= len(without_gaps)
+
+    # The limit on a page's size covers the rows on both sides of a gap.
+    key, value = with_gaps[0][0]
+    monkeypatch.setattr(rows, "OBJECT_PAGE_BYTES", 3 * (len(key) + len(value)))
+    small = read_pages(tables, reverse)
+    assert [*chain(*small)] == [*chain(*without_gaps)]
+    assert max(map(len, small)) == 3
 
 
 def test_command_keeps_the_released_pages_until_snapshots_are_enabled(tables):
