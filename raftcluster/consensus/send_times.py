@@ -21,8 +21,8 @@ from raftcluster.internal import limits
 
 ROUND_TRIP_INTERVAL_MS: Final = 10_000.0
 """Interval at which a follower repeats the round trip. Its bound is therefore up to half a second too high."""
-RETRY_MS: Final = 1_000.0
-"""Interval at which a follower without a bound asks again."""
+RETRY_MS: Final = 3_000.0
+"""Interval at which a follower without a bound drops its request and asks again. It must exceed any round trip."""
 _FASTEST_RATE: Final = (1 + limits.CLOCK_SLEW) * 1.001
 """The leader's highest rate of cluster time, with an allowance for the drift between two hosts' clocks."""
 
