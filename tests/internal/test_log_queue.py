@@ -216,6 +216,51 @@ def test_multiprocessing_child_does_not_exit_without_its_warning_of_unchecked_ma
     assert "without greylisting" in subprocess.check_output(command, text=True, timeout=SECONDS)
 
 
+FORK_AFTER_CHECK_PROGRAM = """
+import logging, os, sys, threading
+import raftcluster
+from raftcluster.internal.reporting import log_queue
+
+stream_lock, is_writing, may_finish = threading.Lock(), threading.Event(), threading.Event()
+
+class Handler(logging.Handler):
+    def emit(self, record):
+        with stream_lock:  # Like the lock of a buffered file, a fork does not reset it.
+            is_writing.set()
+            may_finish.wait()
+
+logging.root.addHandler(Handler())
+worker = raftcluster.Worker(sys.argv[1], patience=0.01)
+worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+is_writing.wait()
+sys.setswitchinterval(3600)  # The handler continues only if the fork waits for it.
+if sys.argv[2] == "slow":
+    os.register_at_fork(before=may_finish.set)
+for seconds in sys.argv[3:]:
+    log_queue.FORK_SECONDS = float(seconds)
+    if os.fork() == 0:
+        print("locked" if stream_lock.locked() else "free", flush=True)
+        os._exit(0)
+    os.wait()
+os._exit(0)
+"""
+
+
+def fork_after_check(tmp_path, *arguments):
+    command = [sys.executable, "-c", FORK_AFTER_CHECK_PROGRAM, str(tmp_path / "absent.sock"), *arguments]
+    return subprocess.check_output(command, text=True, timeout=SECONDS).split()
+
+
+@pytest.mark.slow
+def test_child_forked_after_a_check_does_not_inherit_a_locked_stream(tmp_path):
+    assert fork_after_check(tmp_path, "slow", "3600") == ["free"]
+
+
+@pytest.mark.slow
+def test_hung_handler_delays_only_the_first_fork(tmp_path):
+    assert fork_after_check(tmp_path, "hung", "0.01", "3600") == ["locked", "locked"]
+
+
 def test_faulty_filter_does_not_fail_the_caller(handler, capsys):
     handler.addFilter(lambda _: ContextVar("request").get())
     handler.take_over()

@@ -104,7 +104,7 @@ def forking_while_logging(service: raftcluster.ServiceProcess) -> None:
                     is_writing.set()
                     is_forking.wait()
 
-    raftcluster.internal.reporting.log_relay.FORK_SECONDS = 3600
+    raftcluster.internal.reporting.log_queue.FORK_SECONDS = 3600
     logging.getLogger("raftcluster").addHandler(Handler())
     with service:
         is_writing.wait()

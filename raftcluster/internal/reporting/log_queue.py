@@ -20,7 +20,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from queue import SimpleQueue
 from types import CodeType, FrameType
 from typing import Final, TypeVar
@@ -35,6 +35,8 @@ LIVE_TRACEBACKS: Final = 100
 """Queue length from which tracebacks are kept as text, because their frames keep all local variables alive."""
 FLUSH_SECONDS: Final = 5.0
 """Maximum wait for the handlers when a node closes or the process exits."""
+FORK_SECONDS: Final = 1.0
+"""Maximum time for which a fork waits for a handler that is writing a queued record."""
 STDERR_SECONDS: Final = 0.5
 """Maximum wait for standard error, when a flush that has timed out is reported there."""
 GRACE_SECONDS: Final = 0.05
@@ -59,15 +61,18 @@ class LogQueue:
         # Held by the one thread that takes work. No thread ever waits for it.
         self._consuming = threading.Lock()
         self._consumer: threading.Thread | None = None
+        # Held while a handler runs, and by a thread while it forks.
+        self._handling = threading.RLock()
         self._keepers: set[object] = set()
         self._tests: set[object] = set()
         self._dropped = 0
         self._reported_drops = 0
         self._last_drop: tuple[Destination, str, int] | None = None
         self._waiting_critical: list[logging.LogRecord] = []
-        # The number of finished items of work, and what it was when a flush or a brief wait last timed out.
+        # The number of finished items of work, and what it was when a flush, a fork or a brief wait last timed out.
         self._finished = 0
         self._flush_failed_at: int | None = None
+        self._fork_failed_at: int | None = None
         self._grace_failed_at: int | None = None
         self._grace_left = 0.0
         self._grace_renewal = -math.inf
@@ -80,6 +85,7 @@ class LogQueue:
         if sys.is_finalizing():  # Python runs no other thread any more.
             destination(record)
             return
+        _guard_forks()
         length = self._work.qsize()
         is_critical = record.levelno >= logging.CRITICAL
         if length >= LOG_LINES + (CRITICAL_RESERVE if is_critical else 0):
@@ -153,6 +159,20 @@ class LogQueue:
             self._tests.discard(test)
             self._grace_renewal = -math.inf
 
+    def pause(self) -> None:
+        """Wait up to `FORK_SECONDS` for a running handler, and start no other until this thread calls `resume`.
+
+        A handler that has hung since an earlier pause is not waited for again.
+        """
+        finished = self._finished
+        if not self._handling.acquire(timeout=0 if self._fork_failed_at == finished else FORK_SECONDS):
+            self._fork_failed_at = finished
+
+    def resume(self) -> None:
+        """End this thread's `pause`."""
+        with suppress(RuntimeError):  # Its wait has timed out.
+            self._handling.release()
+
     def is_delivering(self) -> bool:
         """Return True if the caller was called by the queue, as a handler is."""
         return self._consumer is threading.current_thread()
@@ -206,7 +226,8 @@ class LogQueue:
 
     def _deliver(self, destination: Destination, record: logging.LogRecord, context: Context, dropped: int) -> None:
         self._report_drops(dropped)
-        context.run(_call, destination, record)
+        with self._handling:
+            context.run(_call, destination, record)
         with suppress(ValueError):
             self._waiting_critical.remove(record)
 
@@ -222,7 +243,8 @@ class LogQueue:
             destination, name, level = self._last_drop
             text = f"{count} log lines were dropped here: logging was blocked or too slow"
             make_record = logging.getLogRecordFactory()
-            _call(destination, make_record(name, max(level, logging.WARNING), __file__, 0, text, (), None))
+            with self._handling:
+                _call(destination, make_record(name, max(level, logging.WARNING), __file__, 0, text, (), None))
 
 
 def process_queue() -> LogQueue:
@@ -237,6 +259,19 @@ def _queue_of(process: int) -> LogQueue:
 
 # Exit handlers run in reverse order, so this one runs before `logging` closes the handlers.
 atexit.register(lambda: process_queue().flush())
+
+
+@cache
+def _guard_forks() -> None:
+    """Make forks wait for a running handler.
+
+    A program may fork right after a check, and a server such as gunicorn does so just when the node logs its start.
+    Python does not reset the lock of a buffered file in a forked child, so a child that is forked during a write would
+    hang at its own first log line.
+
+    The hook registered last runs first. This one is registered late, because other hooks take locks that handlers need.
+    """
+    os.register_at_fork(before=lambda: process_queue().pause(), after_in_parent=lambda: process_queue().resume())
 
 
 def is_library_thread() -> bool:

@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 import logging
-import os
-import threading
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cache, lru_cache
 from types import NoneType
 from typing import Any, Final
 
 from raftcluster.internal.reporting.log_queue import process_queue
-
-FORK_SECONDS: Final = 1.0
-"""Maximum time for which a fork waits for a handler that is writing a relayed record."""
 
 _SCALARS: Final = (str, int, float, bool, NoneType)
 
@@ -56,7 +50,6 @@ def _text_of(value: object) -> Any:
 
 def relay(fields: Mapping[str, Any]) -> None:
     """In the parent, queue the result of `describe_record` for the logger of the same name. Never waits for it."""
-    _guard_forks()
     record = logging.LogRecord(*_arguments_of_factory(fields))
     vars(record).update(fields, args=record.args)
     if logging.getLogger(record.name).isEnabledFor(record.levelno):
@@ -71,29 +64,7 @@ def _arguments_of_factory(fields: Mapping[str, Any]) -> tuple[Any, ...]:
 def _handle(relayed: logging.LogRecord) -> None:
     """Make the record anew with the application's factory, which may be slow or fail like a handler, and handle it."""
     logger = logging.getLogger(relayed.name)
-    with _handling(os.getpid()):
-        record = logging.getLogRecordFactory()(*_arguments_of_factory(vars(relayed)))
-        # The child knows where and when the record was made. What the factory adds or redacts stays.
-        vars(record).update(vars(relayed), msg=record.msg, args=record.args)
-        type(logger).handle(logger, record)  # The `handle` of a library's logger would queue the record again.
-
-
-@lru_cache(maxsize=1)
-def _handling(process: int) -> threading.RLock:
-    """Return the lock that is held while a handler runs. A forked child gets its own."""
-    return threading.RLock()
-
-
-@cache
-def _guard_forks() -> None:
-    """Make forks wait for a running handler.
-
-    A server such as gunicorn forks its workers just when the node logs its start. Python does not reset the lock of a
-    buffered file in a forked child, so a worker that is forked during a write would hang at its own first log line.
-    """
-
-    def release() -> None:
-        with suppress(RuntimeError):  # The wait has timed out.
-            _handling(os.getpid()).release()
-
-    os.register_at_fork(before=lambda: _handling(os.getpid()).acquire(timeout=FORK_SECONDS), after_in_parent=release)
+    record = logging.getLogRecordFactory()(*_arguments_of_factory(vars(relayed)))
+    # The child knows where and when the record was made. What the factory adds or redacts stays.
+    vars(record).update(vars(relayed), msg=record.msg, args=record.args)
+    type(logger).handle(logger, record)  # The `handle` of a library's logger would queue the record again.
