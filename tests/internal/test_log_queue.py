@@ -261,6 +261,18 @@ def test_hung_handler_delays_only_the_first_fork(tmp_path):
     assert fork_after_check(tmp_path, "hung", "0.01", "3600") == ["locked", "locked"]
 
 
+def test_record_is_logged_below_instrumented_code(handler):
+    def caller():
+        log.warning("direct")
+
+    # Tracers and debuggers inject their own objects as constants, which can make the code unhashable.
+    caller.__code__ = caller.__code__.replace(co_consts=(*caller.__code__.co_consts, []))
+    handler.thawed.set()
+    handler.take_over()
+    caller()
+    assert [each.msg for each in handler.records] == ["direct"]
+
+
 def test_faulty_filter_does_not_fail_the_caller(handler, capsys):
     handler.addFilter(lambda _: ContextVar("request").get())
     handler.take_over()

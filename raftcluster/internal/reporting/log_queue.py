@@ -50,7 +50,8 @@ F = TypeVar("F", bound=Callable[..., object])
 
 _THREAD_NAME: Final = "raftcluster-logging"
 _IMMUTABLE: Final = (str, int, float, bool, bytes, type(None))
-_verdict_calls: Final[set[CodeType]] = set()
+# By id, because hashing a code object takes time in proportion to its size, and fails if a tracer has added constants.
+_verdict_calls: Final[dict[int, CodeType]] = {}
 
 
 class LogQueue:
@@ -284,7 +285,7 @@ def promises_verdict(function: F) -> F:
 
     The function is not wrapped, because checks are frequent and records are rare. Each record searches the stack.
     """
-    _verdict_calls.add(function.__code__)
+    _verdict_calls[id(function.__code__)] = function.__code__
     return function
 
 
@@ -295,7 +296,7 @@ def must_not_wait() -> bool:
 
 def _owes_verdict() -> bool:
     frame: FrameType | None = sys._getframe()  # noqa: SLF001
-    while frame is not None and frame.f_code not in _verdict_calls:
+    while frame is not None and id(frame.f_code) not in _verdict_calls:
         frame = frame.f_back
     return frame is not None
 
