@@ -167,6 +167,18 @@ def test_output_of_a_running_command_is_read_line_by_line() -> None:
 
 
 @pytest.mark.slow
+def test_probe_reports_every_python_because_an_artefact_may_not_fit_the_newest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, version in (("python3.15", "3.15.0"), ("python3.12", "3.12.1")):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho $0 {version}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    pythons = query(LocalShell(), str(tmp_path / "node")).pythons
+    assert {each.version[:2] for each in pythons} >= {(3, 15), (3, 12)}
+
+
+@pytest.mark.slow
 def test_probe_reports_correct_facts_for_the_local_host(tmp_path: Path) -> None:
     directory = tmp_path / "it's" / "node"
     before = time.time()

@@ -86,7 +86,7 @@ class HostFacts:
     systemd: bool
     commands: frozenset[str]
     pythons: tuple[Python, ...]
-    """The interpreters found, up to the first usable one (3.11 or later, with nothing missing)."""
+    """The interpreters found, in order of preference: `python3`, and then the newest first."""
     place: str
     """The data directory if it exists, otherwise its nearest existing ancestor."""
     free_bytes: int | None

@@ -35,8 +35,7 @@ for name in "venv", "ensurepip":
         lacks.append("no-" + name)
 if not lacks and not wheels:
     lacks.append("no-pip")
-print(sys.executable, "%d.%d.%d" % sys.version_info[:3], " ".join(lacks))
-sys.exit(bool(lacks) or sys.version_info < (3, 11))' 2>/dev/null && break
+print(sys.executable, "%d.%d.%d" % sys.version_info[:3], " ".join(lacks))' 2>/dev/null
 done | tell pythons
 place=$DIR
 if [ -L "$DIR" ]; then
