@@ -54,6 +54,9 @@ def pack_engine(folder: Path) -> Path:
         raise Refusal(f"{_ENGINE} is not installed", subject=_ENGINE, remedy=f"install it, or {USE_PREBUILT}")
     package = Path(spec.origin).parent
     modules = {str(path.relative_to(package.parent)): path for path in package.rglob("*.py")}
+    if f"{_ENGINE}/__init__.py" not in modules:
+        remedy = f"install it with pip, or {USE_PREBUILT}"
+        raise Refusal(f"{_ENGINE} is installed without its source files", subject=_ENGINE, remedy=remedy)
     # Older build tools keep the license beside the metadata, and the oldest ones install an egg-info with a PKG-INFO.
     sources = {
         "METADATA": ("METADATA", "PKG-INFO"),

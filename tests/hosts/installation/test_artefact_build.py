@@ -6,6 +6,7 @@ import subprocess
 import sys
 import zipfile
 from importlib import metadata
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 
 import pytest
@@ -85,6 +86,16 @@ def test_engine_is_packed_without_a_list_of_its_files(site, tmp_path, info, file
     with zipfile.ZipFile(own_wheel.pack_engine(tmp_path)) as wheel:
         assert "pysyncobj/syncobj.py" in wheel.namelist()
         assert metadata.PathDistribution(zipfile.Path(wheel, "pysyncobj-0.3.16.dist-info/")).version == "0.3.16"
+
+
+@pytest.mark.parametrize("origin", ["engine.zip/pysyncobj/__init__.py", "pysyncobj/__init__.pyc"])
+def test_engine_without_source_files_is_not_packed_as_an_empty_wheel(tmp_path, monkeypatch, origin):
+    (tmp_path / "engine.zip").touch()
+    (tmp_path / "pysyncobj").mkdir()
+    (tmp_path / "pysyncobj/__init__.pyc").touch()
+    monkeypatch.setattr(own_wheel, "find_spec", lambda name: ModuleSpec(name, None, origin=str(tmp_path / origin)))
+    with pytest.raises(Refusal, match="pysyncobj is installed without its source files"):
+        own_wheel.pack_engine(tmp_path)
 
 
 @pytest.mark.nightly
