@@ -51,9 +51,11 @@ BY_NAME = (
     "raftcluster.internal.former_names",
     "raftcluster.cli.app_module",
     "raftcluster.cli.command_table",
+    "raftcluster.hosts.installation.own_wheel",
     "raftcluster.testing.recipes",
 )
-"""Modules that import others by their names: those in a table, or those of the program under test or of --app."""
+"""Modules that find others by their names: those in a table, those of the program under test or of --app, or the
+engine's files for its wheel."""
 
 
 class Library:
