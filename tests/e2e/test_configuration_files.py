@@ -85,7 +85,10 @@ def test_discovered_peers_match_the_keepalived_config_dump(hosts: Hosts, tmp_pat
         child.stop()
     dumped = re.findall(r"(\S+) min_ttl", log.read_text())
     assert len(dumped) == 10, log.read_text()
-    assert [each.addresses[0] for each in Keepalived().find(Inquiry(Site(tmp_path))).sightings] == dumped
+    with hosts.inside(1):
+        sightings = Keepalived().find(Inquiry(Site(tmp_path))).sightings
+    # The host's own address comes from its routes, and is not among the peers that keepalived dumps.
+    assert [each.addresses[0] for each in sightings if "unicast_peer" in each.origin] == dumped
 
 
 def test_parser_reads_unusual_syntax_that_corosync_accepts(hosts: Hosts, tmp_path: Path) -> None:
