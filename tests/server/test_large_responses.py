@@ -24,7 +24,7 @@ from tests.support.raw_client import RawClient
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 KEYS = [f"tenants/{number:06}/{'k' * 220}" for number in range(19_000)]
-CHECK = ["192.0.2.7", "a@example.net", "b@example.org", None, None, False, False, 30.0]
+CHECK = ["192.0.2.7", "a@example.net", "b@example.org", None, None, False, False, "", 30.0]
 
 
 @pytest.fixture(scope="module")
