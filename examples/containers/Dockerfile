@@ -26,10 +26,12 @@ RUN /usr/local/lib/raftcluster/bin/raftcluster version | grep '^extension  *in u
 
 FROM runtime
 COPY --from=build /usr/local/lib/raftcluster /usr/local/lib/raftcluster
+COPY examples/containers/probe /usr/local/bin/
 # A new named volume takes its owner from the folder on which it is mounted.
 RUN groupadd --gid 9777 raftcluster \
     && useradd --uid 9777 --gid 9777 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin raftcluster \
-    && install -d --owner raftcluster --group raftcluster /data /marks /run/raftcluster
+    && install -d --owner raftcluster --group raftcluster /data /marks /run/raftcluster \
+    && chmod 755 /usr/local/bin/probe
 
 # The data directory is below the volume's root, which may belong to root and contain lost+found.
 # The marker file needs a second volume, because its purpose is to outlast the first.
@@ -47,9 +49,7 @@ USER 9777:9777
 
 # This asks /live and not /ready, because some orchestrators restart unhealthy containers, or hide their names.
 # Without a quorum no node is ready, and neither measure would bring the quorum back.
-# The node's certificate comes from the cluster's own root, which curl does not know.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-    CMD curl --silent --show-error --fail-with-body --insecure --noproxy '*' https://127.0.0.1:9778/live
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["probe", "live"]
 
 # tini passes on a signal that arrives before Python has started, and reaps what an alarm command leaves behind.
 ENTRYPOINT ["tini", "--", "raftcluster"]

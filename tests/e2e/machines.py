@@ -71,9 +71,10 @@ exec unshare -C sh -c 'mount -t cgroup2 none "$0/sys/fs/cgroup" && exec chroot "
 PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-def debian(suite: str) -> str:
-    """The root of a small Debian, for `Machine`. The first call takes minutes."""
-    return subprocess.check_output(["sh", ROOT / "tests/e2e/root.sh", suite], text=True).strip()
+def debian(suite: str, *, minimal: bool = False) -> str:
+    """The root of a small Debian, for `Machine`, or a minimal one for a container. The first call takes minutes."""
+    arguments = [suite, "minimal"] if minimal else [suite]
+    return subprocess.check_output(["sh", ROOT / "tests/e2e/root.sh", *arguments], text=True).strip()
 
 
 class Machine:

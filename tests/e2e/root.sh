@@ -1,11 +1,13 @@
 #!/bin/sh
-# root.sh SUITE: prints the folder with a small Debian of that release, which is made from its packages the first time.
+# root.sh SUITE [minimal]: prints the folder with a small Debian of that release, which is made from its packages the
+# first time. A minimal one has only apt and the essential packages, like the base of a container image.
 # Tests only read it. Delete the folder to have it made again.
 set -eu
 # shellcheck source=tests/e2e/from_host.sh
 . "$(dirname "$0")/from_host.sh"
-root=/var/cache/raftcluster-tests/$1
+root=/var/cache/raftcluster-tests/$1${2:+-$2}
 packages=python3,python3-venv,nftables,iproute2,systemd,openssh-server,sudo,tcsh
+[ "${2-}" != minimal ] || packages=apt
 mkdir -p "${root%/*}"
 exec 9>"$root.lock"
 flock 9 # Several workers may ask at once.

@@ -23,6 +23,7 @@ PARTS = {
     "links": Part("-n 2"),
     "mail-hosts": Part("-n 3 --dist=loadfile"),
     "setups": Part("-n 2"),
+    "containers": Part("-n 2 --dist=loadfile"),
     "chaos": Part(),
     "acceptance": Part("-n 3"),
     "soak": Part(),

@@ -1,0 +1,15 @@
+"""The commands that the manual's page about containers prints."""
+
+from __future__ import annotations
+
+import textwrap
+
+from tests.e2e.acceptance.manual import BLOCK, Section
+
+
+def printed(heading: str, containing: str) -> str:
+    """Return the first code block below this heading that contains these words."""
+    section = Section("docs/cluster/containers.md", heading)
+    blocks = [block for block in BLOCK.findall(section.text) if containing in block]
+    assert blocks, f"{section} has no code block with `{containing}`"
+    return textwrap.dedent(blocks[0]).strip()
