@@ -1,5 +1,5 @@
 """The `raftcluster` command-line interface.
 
-The entry point is `main`, and `command_table` lists the commands. `common` defines their shared options and clients,
-and `output` prints results.
+A process starts in `entry`, `main` is the top-level command, and `command_table` lists the others. `common` defines
+their shared options and clients, and `output` prints results.
 """

@@ -1,5 +1,5 @@
 """Entry point for `python -m raftcluster.cli`, for use where the `raftcluster` script is not installed."""
 
-from raftcluster.cli.main import main
+from raftcluster.cli.entry import run
 
-main(prog_name="raftcluster")
+run(prog_name="raftcluster")

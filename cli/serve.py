@@ -252,6 +252,7 @@ def serve(
     service = raftcluster.Service(
         data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings
     )
+    # Until here, the handlers from `entry` exit at once, so nothing above may need an orderly stop.
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
     signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))

@@ -1,6 +1,6 @@
 """Entry point for `python -m raftcluster`, which does the same as the command `raftcluster`."""
 
-from raftcluster.cli.main import main
+from raftcluster.cli.entry import run
 
 if __name__ == "__main__":  # Tools such as pydoc import every module of a package.
-    main(prog_name="raftcluster")
+    run(prog_name="raftcluster")
