@@ -171,6 +171,8 @@ def test_suitable_host_passes_preflight() -> None:
         (Check.DISK, {"mount": "ro,relatime"}, "read-only", "mount -o remount,rw /var/lib"),
         (Check.DISK, {"filesystem": "tmpfs"}, "does not survive a reboot", "raftcluster -C"),
         (Check.DISK, {"filesystem": "nfs"}, "is not a local disk", "raftcluster -C"),
+        (Check.DISK, {"filesystem": "overlayfs", "mount": "rw,volatile"}, "ignores fsync", "raftcluster -C"),
+        (Check.DISK, {"filesystem": "overlayfs", "mount": "rw,fsync=volatile"}, "ignores fsync", "raftcluster -C"),
         (Check.DISK, {"missing_target": "/srv/data"}, "/d is a link to /srv/data", "mkdir -p -m 700 /srv/data"),
         (Check.DISK, {"place": "/home/data", "systemd": "yes"}, "the service may not write", "mount --bind"),
         (Check.CLOCK, {"now": "1000000000.0"}, "off the median", "chronyc makestep"),

@@ -29,13 +29,11 @@ from raftcluster.hosts.remote.shell import LocalShell, Shell
 from raftcluster.hosts.remote.ssh import OR_ASK_PASS, Failure, Login, SshFailed
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.system.volumes import unfit_storage
 from raftcluster.transport import sockets
 
 FREE_BYTES: Final = 2 * limits.GIB
 """Minimum free disk space: enough for the software (about 150 MiB), the log, a million triplets and a snapshot."""
-SHARED: Final = frozenset({"nfs", "nfs4", "cifs", "smb", "smb2", "fuse", "fuseblk", "9p", "v9fs", "afs", "ceph"})
-"""File systems on which LMDB's locking or syncing is unreliable."""
-MEMORY: Final = frozenset({"tmpfs", "ramfs"})
 PROTECTED: Final = ("/boot", "/etc", "/home", "/root", "/tmp", "/usr", "/var/tmp")
 """The folders that the systemd unit hides from the node, or makes read-only."""
 _INSTALL: Final = {
@@ -326,9 +324,8 @@ def _disk(facts: HostFacts, directory: str) -> Finding:
         return _unknown(f"df reports nothing for {facts.place}")
     if facts.read_only:
         return _failed(f"{facts.place} is mounted read-only", f"mount -o remount,rw {facts.place}")
-    if facts.filesystem in SHARED | MEMORY:
-        reason = "does not survive a reboot" if facts.filesystem in MEMORY else "is not a local disk"
-        return _failed(f"{facts.place} is on {facts.filesystem}, which {reason}", "raftcluster -C DIRECTORY")
+    if storage := unfit_storage(facts.filesystem, facts.mount_options):
+        return _failed(f"{facts.place} is on {storage}", "raftcluster -C DIRECTORY")
     text = f"{facts.free_bytes / limits.GIB:.1f} GiB free at {facts.place}"
     if facts.free_bytes < FREE_BYTES:
         remedy = f"du -xh --max-depth=2 {facts.place} | sort -h, and remove what is not needed"

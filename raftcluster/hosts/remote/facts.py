@@ -115,6 +115,8 @@ class HostFacts:
     """The processor architecture, as `uname -m` prints it."""
     is_musl: bool = False
     """Whether the C library is musl, which cannot load the wheels for glibc."""
+    mount_options: tuple[str, ...] = ()
+    """The options with which the file system of `place` is mounted."""
 
     @property
     def identity(self) -> tuple[str, str, str]:
@@ -170,6 +172,7 @@ def parse(text: str, began: float, ended: float) -> HostFacts | None:
     def value(name: str) -> str:
         return values.get(name, "")
 
+    mount_options = tuple(filter(None, value("mount").split(",")))
     return HostFacts(
         greeting=value("hello"),
         host=value("host"),
@@ -190,7 +193,8 @@ def parse(text: str, began: float, ended: float) -> HostFacts | None:
         missing_target=value("missing_target"),
         free_bytes=_free_bytes(value("disk")),
         filesystem=value("filesystem"),
-        read_only="ro" in value("mount").split(","),
+        read_only="ro" in mount_options,
+        mount_options=mount_options,
         node=_object(value("node")),
         directory=value("directory"),
         version=value("version"),

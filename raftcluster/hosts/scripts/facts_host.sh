@@ -46,7 +46,7 @@ while [ ! -d "$place" ] && [ "$place" != / ]; do place=$(dirname "$place"); done
 echo "$place" | tell place
 df -Pk "$place" 2>/dev/null | tail -n 1 | tell disk
 stat -f -c %T "$place" 2>/dev/null | tell filesystem
-awk -v place="$place" '{ n = length($2); m = ($2 == "/") ? "/" : $2 "/"
+awk -v place="$place" '{ gsub(/\\040/, " ", $2); n = length($2); m = ($2 == "/") ? "/" : $2 "/"
     if (index(place "/", m) == 1 && n >= best) { best = n; found = $4 } } END { print found }' \
     /proc/mounts 2>/dev/null | tell mount
 $as_root dd if="$DIR/node.json" iflag=nofollow,nonblock bs=64k count=16 2>/dev/null | tell node

@@ -1,4 +1,4 @@
-"""Information about this host's volumes: which are mounted, and which entries a file system keeps in its root.
+"""Information about this host's volumes: which are mounted, which can keep a node's data, and what is in their roots.
 
 A data directory may be the root of a volume, in which case the file system's own entries are left alone.
 """
@@ -7,12 +7,56 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
 FSTAB: Final = "/etc/fstab"
 SYSTEM_NAMES: Final = ("lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group")
 """Entries that belong to the file system: those of ext4 and XFS, NFS filers, snapper, ZFS, and disk quotas."""
+
+_MOUNTINFO: Final = "/proc/self/mountinfo"
+# The types of file systems are spelled both as in the mount table, and as `stat -f` prints them.
+_IN_MEMORY: Final = frozenset({"tmpfs", "ramfs", "devtmpfs", "rootfs"})
+_NOT_LOCAL: Final = frozenset(
+    {"nfs", "nfs4", "cifs", "smb", "smb2", "smb3", "fuse", "fuseblk", "virtiofs", "9p", "v9fs", "afs", "ceph"}
+)
+"""File systems on which LMDB's locking or syncing is unreliable."""
+_VOLATILE: Final = frozenset({"volatile", "fsync=volatile"})
+"""The older and the newer spelling of the mount option with which an overlay ignores every sync."""
+
+
+def unfit_storage(filesystem: str, options: Collection[str]) -> str:
+    """Describe a file system with these mount options if it cannot keep a node's data, and otherwise return "".
+
+    The description completes the sentence "The directory is on ...".
+    """
+    if filesystem in _IN_MEMORY:
+        return f"{filesystem}, which does not survive a reboot"
+    if filesystem.partition(".")[0] in _NOT_LOCAL:  # FUSE has subtypes, such as fuse.sshfs.
+        return f"{filesystem}, which is not a local disk"
+    if not _VOLATILE.isdisjoint(options):
+        return "a volatile overlay, which ignores fsync"
+    return ""
+
+
+def filesystem_of(path: Path) -> tuple[str, list[str]]:
+    """Return the type and the options of the file system that holds `path`. Both are empty if they are unknown."""
+    try:
+        # The mount's id is exact, whereas its path may be hidden by a later mount, or be reached through a link.
+        descriptor = os.open(path, os.O_PATH)
+        try:
+            mount_id = re.findall(rb"mnt_id:\s*(\d+)", Path(f"/proc/self/fdinfo/{descriptor}").read_bytes())
+        finally:
+            os.close(descriptor)
+        lines = Path(_MOUNTINFO).read_bytes().splitlines()
+    except OSError:
+        return "", []
+    for line in lines:
+        if line.split()[:1] == mount_id:
+            filesystem, *_, options = os.fsdecode(line.partition(b" - ")[2]).split(" ")
+            return filesystem, options.split(",")
+    return "", []
 
 
 def own_names(folder: Path) -> set[str]:
@@ -22,7 +66,7 @@ def own_names(folder: Path) -> set[str]:
 
 def mount_points() -> list[str]:
     """Return the mount points from proc_pid_mountinfo(5). Unlike `os.path.ismount`, this includes bind mounts."""
-    return _paths_in("/proc/self/mountinfo", column=4)
+    return _paths_in(_MOUNTINFO, column=4)
 
 
 def unmounted_volume(path: Path) -> str:
