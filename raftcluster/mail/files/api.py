@@ -384,11 +384,12 @@ def _no_file(name: str, which: str = "") -> Rejected:
 def _check_text(name: str, text: str) -> None:
     """Validate a file's text with `postmap`, as each host will. Does nothing if this host has no Postfix."""
     try:
-        if find("postmap"):
+        if not name.endswith(".txt") and find("postmap"):
             with TemporaryDirectory(prefix="raftcluster-") as folder:
                 postfix.build(Path(folder), name, text)
     except OSError as error:
-        raise Refusal(f"{name} cannot be checked: {error}", subject=name) from error
+        remedy = "postmap needs a temporary folder: give the node a writable /tmp with free space, or set its TMPDIR"
+        raise Refusal(f"{name} cannot be checked: {error}", subject=name, remedy=remedy) from error
 
 
 def _result(

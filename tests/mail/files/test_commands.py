@@ -336,3 +336,14 @@ def test_file_commands_ignore_unrelated_config_keys(site: SharingNodes) -> None:
     assert "r.table" in site.out("files", "log", "--limit", "1")
     assert site.out("files", "rollback", first) == "nothing has changed since\n"
     assert site.out("config", "get", "files/max_size") == "10\n"
+
+
+def test_only_a_table_needs_a_temporary_folder(site: SharingNodes, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    refused = site.run("files", "put", "r.table", "-", given=ANN)
+    assert refused.returncode != 0
+    assert "give the node a writable /tmp with free space, or set its TMPDIR" in refused.stderr
+    site.out("files", "put", "note.txt", "-", given="hello\n")
+
+    (tmp_path / "missing").mkdir()
+    assert results(site.put(ANN)) == ["written"]
