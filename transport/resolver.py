@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from ipaddress import ip_address
@@ -36,9 +36,11 @@ class MemberResolver:
         self._known = dict(known)
         # The names whose last awaited lookup failed, or was too slow for a dial.
         self._failing: set[str] = set()
+        # The names whose last awaited lookup was answered with "no such name".
+        self._denied: set[str] = set()
         # The latest lookup of each name. Its result is whether the answer came in time.
         self._lookups: dict[str, Future[bool]] = {}
-        # Guards changes to `_failing` and `_lookups`.
+        # Guards changes to `_failing`, `_denied` and `_lookups`.
         self._lock = threading.Lock()
 
     def addresses(self, host: str, *, is_patient: bool = False) -> list[str]:
@@ -63,13 +65,25 @@ class MemberResolver:
         """
         return self._check_within(hosts, SILENCE_SECONDS)
 
+    def withdrawn(self, hosts: Collection[str], failed: Collection[str]) -> set[str]:
+        """Return those of the names that `failed` in `check(hosts)` for which the name server is not to blame.
+
+        The name server works if it denies the name, or if it resolves another one. The second sign is needed because a
+        container engine forwards the name of a stopped container to the outside, from where no answer may come.
+        """
+        if any(_is_name(host) and host not in failed and not sockets.is_in_hosts_file(host) for host in hosts):
+            return set(failed)
+        return self._denied.intersection(failed)
+
     def _check_within(self, hosts: Iterable[str], seconds: float) -> set[str]:
         lookups = {host: self._start(host) for host in hosts if _is_name(host)}
         wait(lookups.values(), seconds)
         failed = {host for host, lookup in lookups.items() if not has_result(lookup)}
         slow = {host for host in lookups.keys() - failed if not lookups[host].result()}
+        denied = {host for host in failed if lookups[host].done() and sockets.is_denial(lookups[host].exception())}
         with self._lock:
             self._failing = self._failing.difference(lookups) | failed | slow
+            self._denied = self._denied.difference(lookups) | denied
         return failed
 
     def last_known(self, hosts: Iterable[str]) -> dict[str, list[str]]:

@@ -328,16 +328,23 @@ def lacks_family(host: str, version: int) -> bool:
     Blocks on DNS, unless the name is in /etc/hosts. The file's answer is always complete, and a query for the other
     family would go on to a name server that the site may not have.
     """
-    if _is_in_hosts_file(host):
+    if is_in_hosts_file(host):
         return True
     try:
         socket.getaddrinfo(host, 1, family=socket.AF_INET if version == 4 else socket.AF_INET6)
     except OSError as error:
-        return error.errno in (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
+        return is_denial(error)
     return False
 
 
-def _is_in_hosts_file(host: str) -> bool:
+def is_denial(error: BaseException | None) -> bool:
+    """Return True if a lookup failed with the answer that there is no such address, and not for lack of an answer."""
+    denials = (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
+    return isinstance(error, OSError) and error.errno in denials
+
+
+def is_in_hosts_file(host: str) -> bool:
+    """Return True if /etc/hosts lists `host`, so that its lookup needs no name server."""
     try:
         lines = _HOSTS_FILE.read_text(errors="replace").lower().splitlines()
     except OSError:

@@ -84,6 +84,27 @@ def test_cluster_has_a_quorum_after_a_restart_without_dns(nodes, name_server, ou
     assert "mx2 cannot look up mx1.test of member mx1" in nodes[1].command("status").stdout
 
 
+def test_stopped_host_without_a_name_is_reported_as_down_until_dns_fails(nodes, name_server):
+    first, _, gone = nodes
+
+    def next_step():
+        return first.status()["next_step"] or {}
+
+    name_server.codes["mx3.test"] = dns.rcode.NXDOMAIN
+    gone.kill()
+    eventually(lambda: "mx3 is down or unreachable, and its host name no longer" in next_step().get("cause", ""))
+    assert next_step()["code"] == "member-silent"
+    assert "lookup" not in first.status()["alarms"]
+    assert "/etc/hosts" not in first.command("status").stdout
+
+    # A name server that denies even the names of running hosts is as broken as one that refuses.
+    for outage in (REFUSING, dns.rcode.NXDOMAIN):
+        name_server.codes = {"": outage}
+        eventually(lambda: "cannot look up mx3.test" in next_step().get("cause", ""))
+        name_server.codes = {"mx3.test": dns.rcode.NXDOMAIN}
+        eventually(lambda: next_step().get("code") == "member-silent")
+
+
 def test_host_that_moved_during_an_outage_is_found_when_dns_returns(hosts, nodes, name_server):
     first, second, moved = nodes
     name_server.codes[""] = REFUSING

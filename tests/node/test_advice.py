@@ -502,6 +502,33 @@ def test_outage_is_not_attributed_to_an_unrelated_dns_failure() -> None:
     assert advice_for(sample.situation(["id3"]))["code"] == "member-silent"
 
 
+def sample_with_withdrawn_name(**changes) -> NodeSample:
+    known = {"peers": {"id2": "mx2", "id3": "mx3"}, "addresses": {"id2": "mx2.example.org:9777"}}
+    return replace(sample_of(3), **known, **KNOWN_CAUSES["lookup"], withdrawn={"mx2.example.org"}, **changes)
+
+
+def test_unreachable_member_whose_name_is_withdrawn_is_reported_as_down() -> None:
+    sample = sample_with_withdrawn_name(links={"id3": 0.001})
+    alarms = [each.alarm for each in (*of_node(sample, ()), *of_quorum(sample, ["id2"], ()))]
+    assert [each.code for each in alarms] == ["member-down"]
+    step = first_step(sample.situation(["id2"]), alarms).to_value()
+    assert (step["code"], step["host"], step["command"]) == ("member-silent", "mx2", START)
+    assert step["cause"] == "mx2 is down or unreachable, and its host name no longer resolves"
+    assert step["if_gone"]["command"] == "raftcluster members remove mx2"
+    assert "/etc/hosts" not in str(step)
+
+
+@pytest.mark.parametrize("sign_of_life", [{"links": {"id2": 0.001}}, {"refusals": {"id2": "another product"}}])
+def test_withdrawn_name_of_a_running_member_is_a_fault_of_dns(sign_of_life) -> None:
+    sample = sample_with_withdrawn_name(**sign_of_life)
+    assert [each.alarm.title for each in of_node(sample, ())] == ["lookup mx1"]
+
+
+def test_missing_link_to_a_running_member_is_blamed_on_its_withdrawn_name() -> None:
+    (condition,) = of_link(sample_with_withdrawn_name(), "id2", 0)
+    assert condition.alarm.remedy == "correct DNS or /etc/hosts on mx1, to resolve mx2.example.org"
+
+
 def test_address_change_is_reported_as_the_cause_if_the_node_has_peers() -> None:
     sample = replace(sample_of(2), peers={"id2": "mx2"}, **KNOWN_CAUSES["address-changed"])
     alarms = [ClusterAlarm("quarantine-copies", "mx2", "held messages left to fetch")]

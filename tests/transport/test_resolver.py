@@ -77,6 +77,34 @@ def test_name_in_the_hosts_file_needs_no_name_server_to_lose_a_family(monkeypatc
     assert queries == ([] if is_listed else ["mx1.test"])
 
 
+@pytest.mark.parametrize(
+    ("error", "other_name", "is_withdrawn"),
+    [
+        (socket.EAI_NONAME, "fails", True),
+        (socket.EAI_NONAME, "resolves", True),
+        (socket.EAI_AGAIN, "resolves", True),
+        (socket.EAI_AGAIN, "fails", False),
+        (socket.EAI_AGAIN, "is in the hosts file", False),
+    ],
+)
+def test_name_is_withdrawn_only_if_the_name_server_works(monkeypatch, tmp_path, error, other_name, is_withdrawn):
+    def look_up(host):
+        if host == "mx3.test" or other_name == "fails":
+            raise socket.gaierror(error, "no address")
+        return OLD
+
+    (tmp_path / "hosts").write_text("192.0.2.1 mx2.test" if other_name == "is in the hosts file" else "")
+    monkeypatch.setattr(sockets, "_HOSTS_FILE", tmp_path / "hosts")
+    monkeypatch.setattr(sockets, "look_up", look_up)
+    names = MemberResolver({})
+    hosts = ["192.0.2.9", "mx2.test", "mx3.test"]
+    assert ("mx3.test" in names.withdrawn(hosts, names.check(hosts))) == is_withdrawn
+
+    # An earlier denial does not hide a later outage.
+    error, other_name = socket.EAI_AGAIN, "fails"
+    assert names.withdrawn(hosts, names.check(hosts)) == set()
+
+
 def test_ip_address_is_not_stored():
     names = MemberResolver({})
     assert names.addresses("192.0.2.1") == OLD

@@ -109,6 +109,8 @@ class Situation:
     """False if this host's node has never been up to date since it started."""
     leaving: Collection[str] = ()
     """The member that is being removed, if any. No other member can be removed before it."""
+    nameless: Collection[str] = ()
+    """Members whose host names do not resolve on this host."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of the given standings. Those most likely to have all the data come first."""
@@ -328,6 +330,10 @@ def _start(situation: Situation, name: str) -> Step:
     silent = situation.having(MemberStanding.SILENT)
     is_cut_off = situation.standings.keys() == {me, *silent}
     detail = ", and has given up its vote for a stop" if name in situation.away else ""
+    repair = "repair the network path"
+    if name in situation.nameless:
+        detail += ", and its host name no longer resolves"
+        repair = "restore its host name, and check the network path"
     if is_cut_off and len(silent) > 1:
         detail += f", and {me} cannot reach any other member either, so check its network"
     for other in situation.having(MemberStanding.OUTSIDE):
@@ -339,7 +345,7 @@ def _start(situation: Situation, name: str) -> Step:
     if len(silent) > 1:
         start = start._replace(text=", ".join(filter(None, [start.text, "and likewise on each other stopped member"])))
     path = f"from {me} to {situation.addresses.get(name, name)}"
-    network = HostCommand(name, "network", f"if its status shows {me} as unreachable, repair the network path {path}")
+    network = HostCommand(name, "network", f"if its status shows {me} as unreachable, {repair} {path}")
     look = HostCommand(name, "look", "otherwise follow raftcluster status there")
     alternatives = [
         Alternative([start], [Condition("stopped", name)]),

@@ -330,6 +330,10 @@ _NETWORK: Final = (
             For 7 s, a node has been unable to resolve the host name of a member. A lookup also counts as failed once it
             has gone unanswered for 7 s. The node uses the member's last known address meanwhile, also after a restart,
             and so may not find a member that is new or has moved.
+
+            A container's name disappears when the container stops. So if a member is unreachable, and the name server
+            answers that its name does not exist, or still resolves other members' names, you get
+            [`member-down`](#member-down) instead. That does not apply while the node's own name is missing too.
             """,
         remedy="""
             Correct DNS or `/etc/hosts` on the host that the alarm names. Or give the member an IP address with

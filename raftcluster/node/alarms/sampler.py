@@ -99,6 +99,7 @@ class NodeSampler:
         # Unix time at which the first certificate of `_generation` expires.
         self._expires = 0.0
         self._unresolved: dict[str, str] = {}
+        self._withdrawn: set[str] = set()
 
     def sample(self, deadline: float = 0.0) -> NodeSample:
         """Return the node's current state.
@@ -127,10 +128,13 @@ class NodeSampler:
         for peer in self._mesh.peers.values():
             host, _ = peer.address
             members[host] = peer.label
-        hosts = [*members, self._membership.own_address[0]]
+        own_host, _ = self._membership.own_address
+        hosts = [*members, own_host]
         failed = self._mesh.resolver.check(hosts)
         if is_closed():  # The lookups can outlast the node, and with it the lock on the directory.
             return
+        # This host is running, so if even its own name is missing, the other missing names say nothing of their hosts.
+        self._withdrawn = set() if own_host in failed else self._mesh.resolver.withdrawn(hosts, failed)
         self._unresolved = {host: name for host, name in members.items() if host in failed}
         known_addresses.save(directory, self._mesh.resolver, hosts)
         self._own_address.look(self._membership.own_address, members.keys() - self._unresolved.keys())
@@ -189,6 +193,7 @@ class NodeSampler:
             skews={member: skew / 1000 for member, skew in replica.leadership.skews.items()},
             time_lag=replica.leadership.time_lag / 1000,
             unresolved=self._unresolved,
+            withdrawn=self._withdrawn,
             disk_wait=max(self._disk.waiting(), log_wait),
             commit_index=replica.engine.commit_index,
             indexes={**match_indexes(replica), replica.me: replica.engine.applied},
