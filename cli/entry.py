@@ -13,7 +13,7 @@ import sys
 
 def run(prog_name: str | None = None) -> None:
     """Run the command in `sys.argv`, and exit. Call it from the main thread of a process that does nothing else."""
-    if command_name(sys.argv[1:]) == "serve":
+    if sys.platform == "linux" and command_name(sys.argv[1:]) == "serve":  # Elsewhere, `main` reports an error.
         # `serve` replaces these handlers before it starts anything that it would have to close or undo.
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: os._exit(0))

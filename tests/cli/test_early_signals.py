@@ -16,6 +16,7 @@ from raftcluster import Node
 from raftcluster.cli.entry import command_name
 from raftcluster.cli.main import main
 from tests.support.checkout import ROOT
+from tests.support.children import Child
 from tests.support.helpers import PATIENCE_SECONDS, free_ports
 
 AS_PID_1 = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
@@ -91,6 +92,20 @@ def test_pid_1_stops_while_it_waits_for_the_other_hosts(tmp_path):
     command = [*AS_PID_1, *MODULE, *serve_arguments(tmp_path, hosts=3)]
     assert_orderly_stop_of_pid_1(signaled(tmp_path, command, ("socket.connect", "127.0.0.1"), signal.SIGTERM))
     assert not (tmp_path / "mx1" / "node.json").exists()
+
+
+@pytest.mark.root
+def test_pid_1_stops_while_it_joins_and_joins_at_its_next_start(tmp_path):
+    arguments = serve_arguments(tmp_path, hosts=2)
+    founder = Child("mx1", [*MODULE, *arguments], tmp_path / "log")
+    try:
+        command = [*AS_PID_1, *MODULE, "-C", str(tmp_path / "mx2"), *arguments[2:], "--node", "mx2"]
+        assert_orderly_stop_of_pid_1(signaled(tmp_path, command, ("os.rename", "join.json"), signal.SIGTERM))
+        again = signaled(tmp_path, command, ("open", "mx2/tables"), signal.SIGTERM)
+        assert_orderly_stop_of_pid_1(again)
+        assert "runs in" in again.stderr
+    finally:
+        founder.kill()
 
 
 @pytest.mark.slow
