@@ -33,7 +33,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftcluster
 spec:
-  # With true, Postfix would also be sent to pods that are starting or stopping, and mail would pass unchecked in every
+  # With true, Postfix would also be sent to pods that are starting or stopping, and mail could pass unchecked in a
   # rollout. The price is that this service refuses connections while there is no quorum. Postfix's default_action then
   # decides in place of the setting on_unavailable, so do not leave it out: Postfix would defer all mail.
   #
@@ -77,8 +77,6 @@ spec:
     spec:
       # The hook preStop takes 5 s of this, and the node may need 60 s to hand over.
       terminationGracePeriodSeconds: 65
-      # Kubernetes would add variables such as RAFTCLUSTER_POLICY_PORT, which the node takes for misspelled settings.
-      enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true

@@ -162,8 +162,6 @@ class Pod:
         """Return the command prefix that takes on the container's user and environment."""
         security = self._spec["securityContext"]
         variables = {"PATH": f"{Path(COMMAND).parent}:/usr/bin:/bin", **image_variables()}
-        if self._spec.get("enableServiceLinks", True):
-            variables["RAFTCLUSTER_POLICY_SERVICE_HOST"] = SERVICE_ADDRESS
         fields = {"metadata.name": self.name}
         for each in self.container["env"]:
             variables[each["name"]] = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
@@ -234,7 +232,7 @@ class Kubernetes:
         self.history: list[Pod] = []
         self._records = folder / "records"
         self._records.touch()
-        self._authority = self._start_name_servers(stack)
+        self._authority, self._cache = self._start_name_servers(stack)
         self._endpoints: list[tuple[float, list[str]]] = []  # Lists that are on their way to kube-proxy.
         self._routed: list[str] = []
         self._route([])
@@ -267,6 +265,10 @@ class Kubernetes:
             return are_current and len(pods) == len(self._routed) == spec["replicas"]
 
         self.wait(is_complete, "the rollout is complete")
+
+    def empty_dns_cache(self) -> None:
+        """Set up the worst case: an address that is looked up just before it changes stays for the full time."""
+        self._cache.process.send_signal(signal.SIGHUP)
 
     def _control(self) -> None:
         while not self._closing.wait(TICK_SECONDS):
@@ -333,8 +335,8 @@ class Kubernetes:
         assert done.returncode == 0, done.stderr
         self._routed = targets
 
-    def _start_name_servers(self, stack: ExitStack) -> Child:
-        """Start the cache that the pods ask, and the server behind it, which has the records. Return the latter."""
+    def _start_name_servers(self, stack: ExitStack) -> list[Child]:
+        """Start the server that has the records, and the cache in front of it, which the pods ask."""
         common = ["dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--user=root"]
         common += ["--log-facility=-", "--no-resolv", "--no-hosts", "--bind-interfaces"]
         address = self.hosts.address(CLIENT)
@@ -348,7 +350,7 @@ class Kubernetes:
             servers.append(self.hosts.start(CLIENT, "dnsmasq", command, self.folder / "dnsmasq.log"))
             stack.callback(servers[-1].stop)
             eventually(lambda at=at: servers[-1].alive() and self.hosts.listens(CLIENT, 53, at=at))
-        return servers[0]
+        return servers
 
     def _close(self) -> None:
         self._closing.set()

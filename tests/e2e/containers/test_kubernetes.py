@@ -26,6 +26,7 @@ def test_no_mail_passes_unchecked_in_a_rollout(system_log: SystemLog, tmp_path: 
         with flowing_mail(cluster) as replies:
             upgraded = Manifests()
             upgraded.container["image"] += "-next"
+            cluster.empty_dns_cache()
             cluster.manifests = upgraded
             cluster.wait_for_rollout()
 
