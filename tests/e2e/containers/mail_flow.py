@@ -20,10 +20,10 @@ _STRANGERS = itertools.count()
 _LETTERS = str.maketrans("0123456789", "ghijklmnop")  # The greylist ignores the digits of a sender's address.
 
 
-def offer_new_mail(hosts: Hosts, server: str) -> str:
-    """Offer a mail that no node has seen, from the first host, and return the codes of the reply to its recipient."""
+def offer_new_mail(hosts: Hosts, server: str, origin: int = 1) -> str:
+    """Offer a mail that no node has seen, from the host `origin`. Return the codes of the reply to its recipient."""
     number = next(_STRANGERS)
-    with hosts.inside(1), smtplib.SMTP(server, local_hostname=f"client.{DOMAIN}", timeout=60) as session:
+    with hosts.inside(origin), smtplib.SMTP(server, local_hostname=f"client.{DOMAIN}", timeout=60) as session:
         assert session.docmd("XCLIENT", f"ADDR=198.18.{number % 250}.7 NAME=client.{DOMAIN}")[0] == 220
         session.helo()
         session.mail(f"{str(number).translate(_LETTERS)}@example.net")
@@ -32,14 +32,14 @@ def offer_new_mail(hosts: Hosts, server: str) -> str:
 
 
 @contextmanager
-def all_mail_is_checked(hosts: Hosts, servers: Sequence[str]) -> Iterator[None]:
+def all_mail_is_checked(hosts: Hosts, servers: Sequence[str], origin: int = 1) -> Iterator[None]:
     """Keep offering new mail to each server, from before the block until after it. All of it must be greylisted."""
     replies: dict[str, list[str]] = {server: [] for server in servers}
     ending = threading.Event()
 
     def keep_offering(server: str) -> None:
         while not ending.wait(PAUSE_SECONDS):
-            replies[server].append(offer_new_mail(hosts, server))
+            replies[server].append(offer_new_mail(hosts, server, origin))
 
     def wait_for_more_replies() -> None:
         counts = {server: len(replies[server]) for server in servers}

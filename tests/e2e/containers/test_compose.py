@@ -66,7 +66,7 @@ def machine(machine_with_images, tmp_path):
     update_checkout(machine)
     yield machine
     # Pytest shows this if the test has failed.
-    print(machine.run("for each in $(podman ps --all --format '{{.Names}}'); do podman logs --names $each 2>&1; done"))
+    print(machine.run("for each in $(podman ps --all --format '{{.Names}}'); do podman logs --tail 40 $each 2>&1; done"))
     machine.run("podman rm --all --force --time 0; podman volume rm --all")
 
 
@@ -122,7 +122,7 @@ def start_postfix_container(machine, network):
 
 
 def recreate_nodes(machine):
-    machine.run(printed("Upgrade the containers", "--force-recreate"))
+    machine.run(printed("Upgrade the containers", "podman stop"))
 
 
 def wait_until_ready(machine, node):
@@ -213,7 +213,7 @@ def test_cluster_greylists_and_survives_a_kill_and_a_recreated_node(cluster, mai
     product_learns_of_change(machine, "6.5")
     assert machine.run("podman exec --interactive product python3", CHECK_AS_PRODUCT) == "new\n"
     node, product = machine.inspect("node1")["Id"], machine.inspect("product")["State"]["Pid"]
-    machine.run("podman-compose up -d --force-recreate --timeout 60 node1")
+    machine.run("podman stop -t 60 node1 && podman rm node1 && podman-compose up -d node1")
     wait_until_ready(machine, "node1")
     assert machine.inspect("node1")["Id"] != node
     product_learns_of_change(machine, "7.5")

@@ -1,0 +1,57 @@
+"""The manifests in an imitation of Kubernetes, with real nodes, a real Postfix and a name server that caches."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.containers.kubernetes import CLIENT, SERVICE_ADDRESS, Kubernetes, kubernetes
+from tests.e2e.containers.mail_flow import all_mail_is_checked, offer_new_mail
+from tests.e2e.containers.page import printed
+from tests.e2e.daemons.postfix import Postfix, SystemLog
+from tests.support.manifests import Manifests
+
+pytestmark = [pytest.mark.nightly(part="containers"), pytest.mark.timeout(900)]
+
+STALE_NAME = re.compile(r"alarm-raised: lookup")
+
+
+@contextmanager
+def postfix(cluster: Kubernetes, log: SystemLog) -> Iterator[str]:
+    """Run Postfix with the restriction that the manual prints, and yield its address."""
+    restriction = printed("Start the pods", "check_policy_service").replace("raftcluster-policy", SERVICE_ADDRESS)
+    # Postfix keeps a policy connection for minutes. This setting has it also open new ones, as a busy site does.
+    with closing(Postfix(cluster.hosts, CLIENT, log, restriction, main="max_use = 4\n")) as server:
+        server.start()
+        yield cluster.hosts.address(CLIENT)
+
+
+def test_no_mail_passes_unchecked_in_a_rollout(system_log: SystemLog, tmp_path: Path) -> None:
+    with kubernetes(tmp_path, Manifests(), pods=6) as cluster, postfix(cluster, system_log) as server:
+        # While no pod is ready, as without a quorum, Postfix still takes mail.
+        assert offer_new_mail(cluster.hosts, server, CLIENT).startswith("250")
+        cluster.wait_for_rollout()
+
+        with all_mail_is_checked(cluster.hosts, [server], CLIENT):
+            upgraded = Manifests()
+            upgraded.container["image"] += "-next"
+            cluster.empty_dns_cache()
+            cluster.manifests = upgraded
+            cluster.wait_for_rollout()
+
+        # The cache did hide new addresses from the nodes. Otherwise the rollout would have proved nothing.
+        assert any(STALE_NAME.search(pod.log.read_text()) for pod in cluster.history[3:])
+
+        # Each old node has stopped in order, and no probe has restarted a container.
+        assert [pod.exits for pod in cluster.history] == [[0]] * 3 + [[]] * 3
+        assert not any("can read the secret" in pod.log.read_text() for pod in cluster.history)
+
+        # The second mount has opened the keys to the group, and the nodes have made them private again.
+        keys = list(cluster.claims.rglob("*.key"))
+        assert keys
+        assert [key for key in keys if key.stat().st_mode & 0o077] == []
+        cluster.wait(lambda: cluster.pods[0].execute("raftcluster", "health").returncode == 0, "no alarm is left", 120)
