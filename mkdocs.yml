@@ -83,6 +83,7 @@ nav:
       - cluster/install.md
       - cluster/forming.md
       - cluster/roster.md
+      - cluster/containers.md
       - cluster/members.md
       - cluster/two-hosts.md
       - cluster/monitoring.md
