@@ -66,7 +66,9 @@ def machine(machine_with_images, tmp_path):
     update_checkout(machine)
     yield machine
     # Pytest shows this if the test has failed.
-    print(machine.run("for each in $(podman ps --all --format '{{.Names}}'); do podman logs --tail 40 $each 2>&1; done"))
+    print(
+        machine.run("for each in $(podman ps --all --format '{{.Names}}'); do podman logs --tail 40 $each 2>&1; done")
+    )
     machine.run("podman rm --all --force --time 0; podman volume rm --all")
 
 
