@@ -8,6 +8,7 @@ from tests.e2e.mail_hosts.sites.pieces import Piece, all_pieces, pieces_in
 from tests.e2e.mail_hosts.sites.recipes import CONNECTING, QUARANTINE, RECIPES, TABLES
 from tests.support.checkout import ROOT
 
+CONTAINERS = "docs/cluster/containers.md"
 JUDGED_ELSEWHERE = {
     Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_forced_table_upload_ignores_warnings_but_not_errors",
     Piece(
@@ -25,6 +26,9 @@ JUDGED_ELSEWHERE = {
     Piece(
         "CHANGELOG.md", "grep policy_context"
     ): "mail_hosts/test_sites.py::test_check_detects_a_greylisting_bypass_left_by_old_upgrade_instructions",
+    Piece(CONTAINERS, "inet:127.0.0.1:10041"): "containers/test_compose.py::test_upgrade_from_the_last_release",
+    Piece(CONTAINERS, "inet:node3"): "containers/test_compose.py::test_upgrade_from_the_last_release",
+    Piece(CONTAINERS, "inet:raftcluster-policy"): "containers/test_kubernetes.py::test_no_mail_passes_unchecked",
 }
 """Each of these pieces is mapped to the beginning of its test's name in tests/e2e."""
 
