@@ -171,8 +171,6 @@ def test_suitable_host_passes_preflight() -> None:
         (Check.DISK, {"mount": "ro,relatime"}, "read-only", "mount -o remount,rw /var/lib"),
         (Check.DISK, {"filesystem": "tmpfs"}, "does not survive a reboot", "raftcluster -C"),
         (Check.DISK, {"filesystem": "nfs"}, "is not a local disk", "raftcluster -C"),
-        (Check.DISK, {"filesystem": "overlayfs", "mount": "rw,volatile"}, "ignores fsync", "raftcluster -C"),
-        (Check.DISK, {"filesystem": "overlayfs", "mount": "rw,fsync=volatile"}, "ignores fsync", "raftcluster -C"),
         (Check.DISK, {"missing_target": "/srv/data"}, "/d is a link to /srv/data", "mkdir -p -m 700 /srv/data"),
         (Check.DISK, {"place": "/home/data", "systemd": "yes"}, "the service may not write", "mount --bind"),
         (Check.CLOCK, {"now": "1000000000.0"}, "off the median", "chronyc makestep"),
@@ -190,6 +188,13 @@ def test_every_failed_check_suggests_a_fix(wanted: Check, values: dict[str, str]
     assert found.outcome is Outcome.FAILED
     assert said in found.said
     assert mends in found.remedy
+
+
+@pytest.mark.parametrize("mount", ["rw,volatile", "rw,fsync=volatile"])
+def test_volatile_overlay_passes_with_a_remark(mount: str) -> None:
+    found = row(examined(fit(filesystem="overlayfs", mount=mount)), Check.DISK)
+    assert found.outcome is Outcome.PASSED
+    assert "ignores fsync" in found.said
 
 
 @pytest.mark.parametrize(

@@ -324,12 +324,15 @@ def _disk(facts: HostFacts, directory: str) -> Finding:
         return _unknown(f"df reports nothing for {facts.place}")
     if facts.read_only:
         return _failed(f"{facts.place} is mounted read-only", f"mount -o remount,rw {facts.place}")
-    if storage := unfit_storage(facts.filesystem, facts.mount_options):
+    if storage := unfit_storage(facts.filesystem, options=()):
         return _failed(f"{facts.place} is on {storage}", "raftcluster -C DIRECTORY")
     text = f"{facts.free_bytes / limits.GIB:.1f} GiB free at {facts.place}"
     if facts.free_bytes < FREE_BYTES:
         remedy = f"du -xh --max-depth=2 {facts.place} | sort -h, and remove what is not needed"
         return _failed(f"{text}, {FREE_BYTES / limits.GIB:.0f} GiB are needed", remedy)
+    # `podman run --rm` makes every container's root volatile, and sites test their deployments in such containers.
+    if storage := unfit_storage(facts.filesystem, facts.mount_options):
+        text += f", but on {storage}"
     return _passed(text)
 
 
