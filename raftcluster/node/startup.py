@@ -11,7 +11,6 @@ from typing import Any
 from raftcluster.consensus import pysyncobj_adapter
 from raftcluster.errors import Refusal
 from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.internal.system import volumes
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.membership.joining import creation
 from raftcluster.membership.reconciliation.reconciler import check_not_removed
@@ -56,20 +55,6 @@ def protect_files(directory: DataDirectory, folders: Sequence[str]) -> None:
                 "then delete web/key.pem and web/certificate.pem, and restart the node"
             )
         log.warning("other users had access to files in %s; the permissions have been fixed%s", directory.path, advice)
-
-
-def warn_about_volume(directory: DataDirectory) -> None:
-    """Log a warning if the directory's volume cannot keep the node's data.
-
-    Trials and tests run on such volumes on purpose, so this is neither a refusal nor an alarm.
-    """
-    if storage := volumes.unfit_storage(*volumes.filesystem_of(directory.path)):
-        log.warning(
-            "%s is on %s, so this node can lose changes that it has acknowledged; unless this is a trial, "
-            "stop the node, and move the directory to a local disk (in a container, to a persistent volume)",
-            directory.path,
-            storage,
-        )
 
 
 def engine_alarms(allow_other: bool) -> dict[str, str]:

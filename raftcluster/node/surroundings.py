@@ -26,5 +26,3 @@ class Surroundings:
     """Called with each of the application's state machines. The node runs the returned machine instead."""
     on_entry: Callable[[int], None] = lambda index: None
     """Called with the index of each log entry that the node has applied."""
-    is_disposable: bool = False
-    """Whether the node's data is only needed during a test, so that any volume will do."""

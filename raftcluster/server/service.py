@@ -17,7 +17,7 @@ from raftcluster.calls.socket_path import CONTROL
 from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.reporting.loggers import get_logger, queued_logging
-from raftcluster.internal.system import malloc
+from raftcluster.internal.system import malloc, volumes
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
@@ -128,6 +128,7 @@ class CoreService(Stoppable, Generic[NodeT]):
             vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
             self.node = self._open_node()
             starting.callback(self.node.close)
+            _warn_about_volume(self._path)
             with self.node.supervision.adopting():
                 if self._is_dedicated:
                     trimmer = malloc.Trimmer()
@@ -261,6 +262,21 @@ class CoreService(Stoppable, Generic[NodeT]):
         if self._web is not None:
             added["web"] = self._web.facts()
         return added
+
+
+def _warn_about_volume(path: Path) -> None:
+    """Log a warning if the volume of the data directory `path` cannot keep the node's data.
+
+    Trials and tests run on such volumes on purpose, so this is neither a refusal nor an alarm. A plain `Node` stays
+    silent, because scripts and tests open one in a temporary folder, which many systems keep in memory.
+    """
+    if storage := volumes.unfit_storage(*volumes.filesystem_of(path)):
+        log.warning(
+            "%s is on %s, so this node can lose changes that it has acknowledged; unless this is a trial, "
+            "stop the node, and move the directory to a local disk (in a container, to a persistent volume)",
+            path,
+            storage,
+        )
 
 
 @contextmanager

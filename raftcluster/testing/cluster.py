@@ -403,9 +403,7 @@ class Cluster:
         return _instances(self._machines[number])
 
     def _surroundings(self, number: int) -> Surroundings:
-        surroundings = Surroundings(
-            lambda: self._advanced_ms, partial(self._can_reach, number), sign_in_process, is_disposable=True
-        )
+        surroundings = Surroundings(lambda: self._advanced_ms, partial(self._can_reach, number), sign_in_process)
         if self._replay is None:
             return surroundings
         recorder = NodeRecorder(self._replay.recording)

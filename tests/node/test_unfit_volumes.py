@@ -1,4 +1,4 @@
-"""A node warns if its volume cannot keep data, by the same rule as the preflight checks, and runs anyway."""
+"""A service warns if its volume cannot keep data, by the same rule as the preflight checks, and runs anyway."""
 
 from __future__ import annotations
 
@@ -88,6 +88,15 @@ def test_node_from_a_roster_warns_at_each_start_and_raises_no_alarm(tmp_path, mo
             eventually(lambda: service.node.status()["leader"] and not service.node.status()["alarms"])
         assert caplog.text.count(WARNING) == start * warnings
     assert (f"{directory} is on " in caplog.text) == bool(warnings)
+
+
+@pytest.mark.root
+def test_node_without_a_service_does_not_warn(mount, caplog):
+    directory = mount("tmpfs") / "mx1"
+    listen = f"127.0.0.1:{free_ports(1)[0]}"
+    raftcluster.init(directory, cluster="trial", node="mx1", listen=listen, mail=False, firewall=False)
+    with raftcluster.Node.open(directory):
+        assert WARNING not in caplog.text
 
 
 @pytest.mark.root
