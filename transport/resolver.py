@@ -68,12 +68,15 @@ class MemberResolver:
     def withdrawn(self, hosts: Collection[str], failed: Collection[str]) -> set[str]:
         """Return those of the names that `failed` in `check(hosts)` for which the name server is not to blame.
 
+        A name that has never resolved here is left out, because it may be mistyped, or unknown to this name server.
+
         The name server works if it denies the name, or if it resolves another one. The second sign is needed because a
         container engine forwards the name of a stopped container to the outside, from where no answer may come.
         """
+        vanished = {host for host in failed if host in self._known}
         if any(_is_name(host) and host not in failed and not sockets.is_in_hosts_file(host) for host in hosts):
-            return set(failed)
-        return self._denied.intersection(failed)
+            return vanished
+        return vanished & self._denied
 
     def _check_within(self, hosts: Iterable[str], seconds: float) -> set[str]:
         lookups = {host: self._start(host) for host in hosts if _is_name(host)}

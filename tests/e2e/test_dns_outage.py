@@ -105,6 +105,15 @@ def test_stopped_host_without_a_name_is_reported_as_down_until_dns_fails(nodes, 
         eventually(lambda: next_step().get("code") == "member-silent")
 
 
+def test_own_name_is_no_sign_that_dns_works(nodes, name_server):
+    first, _, gone = nodes
+    # A host can resolve its own name without the name server, as with systemd-resolved or nss-myhostname.
+    name_server.codes = {"mx2.test": REFUSING, "mx3.test": REFUSING}
+    gone.kill()
+    eventually(lambda: "member-down" in first.status()["alarms"] and "lookup" in first.status()["alarms"])
+    assert "cannot look up mx3.test" in first.status()["next_step"]["cause"]
+
+
 def test_host_that_moved_during_an_outage_is_found_when_dns_returns(hosts, nodes, name_server):
     first, second, moved = nodes
     name_server.codes[""] = REFUSING

@@ -195,6 +195,28 @@ def test_partition_alarms_clear_when_the_partition_heals(seed):
     assert simulation.run(30) == [f"-{each[1:]}" for each in raised]
 
 
+def test_withdrawn_name_raises_lookup_for_as_long_as_its_member_runs():
+    simulation = AlarmSimulation()
+    fault = {"peers": {"b": "mx2", "c": "mx3"}, "unresolved": {"mx2.test": "mx2"}, "withdrawn": {"mx2.test"}}
+    simulation.faults["a"] = fault
+    assert simulation.run(10) == ["+lookup mx1"]
+
+    # Only the third member still reaches it.
+    simulation.cut.add("ab")
+    assert simulation.run(30) == ["+link-down mx1 and mx2"]
+
+    simulation.up.remove("b")
+    assert simulation.run(30) == ["+member-down mx2", "-link-down mx1 and mx2", "-lookup mx1"]
+
+
+def test_stopped_container_raises_only_member_down():
+    simulation = AlarmSimulation()
+    simulation.up.remove("b")
+    fault = {"peers": {"b": "mx2", "c": "mx3"}, "unresolved": {"mx2.test": "mx2"}, "withdrawn": {"mx2.test"}}
+    simulation.faults["a"] = fault
+    assert simulation.run(30) == ["+member-down mx2"]
+
+
 def test_broken_link_raises_link_down_instead_of_member_down():
     simulation = AlarmSimulation()
     simulation.cut, simulation.faults["b"] = {"ab"}, FULL

@@ -96,13 +96,26 @@ def test_name_is_withdrawn_only_if_the_name_server_works(monkeypatch, tmp_path, 
     (tmp_path / "hosts").write_text("192.0.2.1 mx2.test" if other_name == "is in the hosts file" else "")
     monkeypatch.setattr(sockets, "_HOSTS_FILE", tmp_path / "hosts")
     monkeypatch.setattr(sockets, "look_up", look_up)
-    names = MemberResolver({})
+    names = MemberResolver({"mx2.test": OLD, "mx3.test": OLD})
     hosts = ["192.0.2.9", "mx2.test", "mx3.test"]
     assert ("mx3.test" in names.withdrawn(hosts, names.check(hosts))) == is_withdrawn
 
     # An earlier denial does not hide a later outage.
     error, other_name = socket.EAI_AGAIN, "fails"
     assert names.withdrawn(hosts, names.check(hosts)) == set()
+
+
+@pytest.mark.parametrize("hosts", [["mistyped.test"], ["mistyped.test", "mx2.test"]])
+def test_name_that_has_never_resolved_is_not_withdrawn(monkeypatch, hosts):
+    def look_up(host):
+        if host == "mistyped.test":
+            raise socket.gaierror(socket.EAI_NONAME, "no address")
+        return OLD
+
+    monkeypatch.setattr(sockets, "look_up", look_up)
+    names = MemberResolver({})
+    assert names.check(hosts) == {"mistyped.test"}
+    assert names.withdrawn(hosts, {"mistyped.test"}) == set()
 
 
 def test_ip_address_is_not_stored():

@@ -331,9 +331,10 @@ _NETWORK: Final = (
             has gone unanswered for 7 s. The node uses the member's last known address meanwhile, also after a restart,
             and so may not find a member that is new or has moved.
 
-            A container's name disappears when the container stops. So if a member is unreachable, and the name server
+            A container's name disappears when the container stops. So if nobody reaches a member, and the name server
             answers that its name does not exist, or still resolves other members' names, you get
-            [`member-down`](#member-down) instead. That does not apply while the node's own name is missing too.
+            [`member-down`](#member-down) instead. That does not apply to a name that has never resolved on that node,
+            or while the node's own name is missing too.
             """,
         remedy="""
             Correct DNS or `/etc/hosts` on the host that the alarm names. Or give the member an IP address with

@@ -134,7 +134,8 @@ class NodeSampler:
         if is_closed():  # The lookups can outlast the node, and with it the lock on the directory.
             return
         # This host is running, so if even its own name is missing, the other missing names say nothing of their hosts.
-        self._withdrawn = set() if own_host in failed else self._mesh.resolver.withdrawn(hosts, failed)
+        # If its name resolves, that says nothing of the name server, because many systems answer for it themselves.
+        self._withdrawn = set() if own_host in failed else self._mesh.resolver.withdrawn(members, failed)
         self._unresolved = {host: name for host, name in members.items() if host in failed}
         known_addresses.save(directory, self._mesh.resolver, hosts)
         self._own_address.look(self._membership.own_address, members.keys() - self._unresolved.keys())

@@ -184,6 +184,11 @@ class AlarmTracker:
         self.full = full
         self.reached = {each for peer in reports.keys() & sample.links.keys() for each in reports[peer].links}
 
+        # A member that a peer reaches is running, so no stop explains why its name is gone.
+        running = {sample.peers.get(each) for each in self.reached}
+        withdrawn = {host for host in sample.withdrawn if sample.unresolved.get(host) not in running}
+        sample = replace(sample, withdrawn=withdrawn)
+
         # Find the alarms for this node's own report.
         found = list(conditions.of_node(sample, self.alarms))
         # Observers do not need each other, so a faulty link between two of them raises no alarm.
