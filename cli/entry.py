@@ -9,11 +9,16 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from typing import Any
 
 
-def run(prog_name: str | None = None) -> None:
-    """Run the command in `sys.argv`, and exit. Call it from the main thread of a process that does nothing else."""
-    if sys.platform == "linux" and command_name(sys.argv[1:]) == "serve":  # Elsewhere, `main` reports an error.
+def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> Any:
+    """Run the command in `sys.argv`, and exit. Call it from the main thread of a process that does nothing else.
+
+    A program that loads this entry point may pass the arguments of a click command. With `args`, it keeps its handlers.
+    """
+    # On other systems, `main` reports an error.
+    if args is None and sys.platform == "linux" and command_name(sys.argv[1:]) == "serve":
         # `serve` replaces these handlers before it starts anything that it would have to close or undo.
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: os._exit(0))
@@ -21,7 +26,7 @@ def run(prog_name: str | None = None) -> None:
 
     from raftcluster.cli.main import main
 
-    main(prog_name=prog_name)
+    return main(args, *options, **named_options)
 
 
 def command_name(arguments: list[str]) -> str | None:

@@ -13,7 +13,7 @@ import click
 import pytest
 
 from raftcluster import Node
-from raftcluster.cli.entry import command_name
+from raftcluster.cli.entry import command_name, run
 from raftcluster.cli.main import main
 from tests.support.checkout import ROOT
 from tests.support.children import Child
@@ -140,3 +140,11 @@ def test_command_is_found_after_every_option_that_click_knows():
         assert isinstance(option, click.Option)
         for flag in option.opts:
             assert command_name([flag, *([] if option.is_flag else ["value"]), "serve"]) == "serve"
+
+
+def test_entry_point_takes_the_arguments_of_a_click_command(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["application", "serve", "--help"])
+    handler = signal.getsignal(signal.SIGTERM)
+    assert run(["--help"], prog_name="cluster", standalone_mode=False) == 0
+    assert capsys.readouterr().out.startswith("Usage: cluster [-C DIR]")
+    assert signal.getsignal(signal.SIGTERM) == handler
