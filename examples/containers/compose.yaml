@@ -26,7 +26,7 @@ x-node: &node
     test: probe ready
     interval: 10s
     timeout: 5s
-    start_period: 30s
+    start_period: 120s # A node that has lost its data waits a minute before it replaces itself.
 
 services:
   # The policy port, 10023, is neither encrypted nor authenticated, and 9778 is the status page.

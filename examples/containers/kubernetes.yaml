@@ -177,6 +177,8 @@ spec:
           emptyDir: {}
   volumeClaimTemplates:
     # The storage class must give a block device or a local disk. NFS, FUSE and memory do not keep the node's data safe.
+    # With several zones, it needs `volumeBindingMode: WaitForFirstConsumer`, or a pod's two volumes may be made in
+    # different zones, and the pod never starts.
     - metadata:
         name: data
       spec:
