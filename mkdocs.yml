@@ -106,6 +106,7 @@ nav:
       - python/mail.md
       - python/extensions.md
   - Background:
+      - background/requirements.md
       - background/guarantees.md
       - repository/raftcluster/consensus/DESIGN.md
       - background/security.md

@@ -208,6 +208,16 @@ def test_functions_mentioned_in_the_architecture_guide_exist() -> None:
     assert seen
 
 
+def test_every_requirement_names_a_test_that_exists() -> None:
+    page = (checkout.ROOT / "docs/background/requirements.md").read_text()
+    cells = [line.split("|")[3] for line in page.splitlines() if re.match(r"\| (?!Requirement )", line)]
+    assert cells
+    for cell in cells:
+        paths = re.findall(r"`(.+?)`", cell)
+        assert paths
+        assert [path for path in paths if not (checkout.ROOT / "tests" / path).exists()] == []
+
+
 @pytest.mark.slow
 def test_manual_pages_referenced_in_code_exist() -> None:
     sources = "".join(checkout.sources(*checkout.LIBRARY, "examples", "benchmarks").values())

@@ -48,7 +48,6 @@ def _commands(block: str) -> list[str]:
 
 
 README_POSTFIX = Section("README.md", "With Postfix")
-README_MEMBERS = Section("README.md", "Add and remove a member")
 DISTRIBUTIONS = Section("docs/cluster/install.md", "Distributions")
 PACKAGE = Section("docs/cluster/install.md", "Debian package")
 PIP = Section("docs/cluster/install.md", "pip")
@@ -57,6 +56,8 @@ OVER_SSH = Section("docs/cluster/forming.md", "Over SSH")
 LOGIN = Section("docs/cluster/forming.md", "How the command logs in")
 ADD_OVER_SSH = Section("docs/cluster/forming.md", "Add a host later")
 ARTEFACT = Section("docs/cluster/forming.md", "Without a package index")
+ADD = Section("docs/cluster/members.md", "Add a host")
+REMOVE = Section("docs/cluster/members.md", "Remove a host")
 CLEAR = Section("docs/cluster/members.md", "Clear a host")
 DESTROY = Section("docs/cluster/members.md", "Destroy a cluster")
 CONNECT_POSTFIX = Section("docs/mail/quickstart.md", "3. Connect Postfix")

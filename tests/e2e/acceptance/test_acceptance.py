@@ -70,7 +70,7 @@ def test_documented_commands_install_operate_and_destroy_a_cluster(
         check_retry_accepted(site.far, mx4)
 
         # Remove a host, and clear it.
-        mx1.type(manual.README_MEMBERS.command("members remove"))
+        mx1.type(manual.REMOVE.command("members remove"))
         check_members(way, [mx1, mx2, mx4])
         check_stopped(mx3)
         disconnect_postfix(mx3)

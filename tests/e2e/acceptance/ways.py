@@ -60,8 +60,8 @@ class ByHand(Way):
             self.add(site, host)
 
     def add(self, site: Premises, host: Terminal) -> None:
-        lines = manual.README_MEMBERS.block("raftcluster invite")
-        invite, join, start, status = (line.replace("mx4", host.machine.name) for line in lines)
+        lines = map(manual.ADD.command, ["raftcluster invite", "raftcluster join", "systemctl", "raftcluster status"])
+        invite, join, start, status = (line.replace("mx2", host.machine.name) for line in lines)
         mx1 = site.mail_hosts[0]
         (token,) = re.findall(r"^\S{40,}$", mx1.type(invite), re.MULTILINE)
         host.type(join, {"token": token})
