@@ -44,18 +44,26 @@ TASKS: Final = 192
 """This many tasks await `acheck`, a third of them on one event loop inside each node."""
 LARGE_SITE: Final = Age(triplets=11_000_000)
 MAJORITY: Final = "2 of 3 disks"
-ONE_DISK: Final = "1 of 3 disks"
 NO_DISK: Final = "no disk"
+ONLY_DISK: Final = "its one disk"
+SYNC_DELAY_MS: Final = 2
+"""In the slow cases, each sync of both programs takes this much longer."""
 
 CURVE: Final = {
     connections: ("serve", "postgrey") if connections == 64 else (f"serve-{connections}", f"postgrey-{connections}")
     for connections in (1, 4, 16, 64, 300)
 }
 """Our case and postgrey's for each number of connections. Postfix by default opens up to 100 on each of three hosts."""
+SLOW_CURVE: Final = {
+    connections: (f"serve-slow-{connections}", f"postgrey-slow-{connections}") for connections in CURVE
+}
+"""The same cases with slower syncs."""
+CURVES: Final = {"this disk": CURVE, f"syncs {SYNC_DELAY_MS} ms longer": SLOW_CURVE}
 
 HEADINGS: Final = {
     "moved": "A site that has moved in from postgrey",
     "concurrency": "A new site: fewer and more connections",
+    "slow": f"A new site: each sync takes {SYNC_DELAY_MS} ms longer",
     "postfix": "A new site: checks over Postfix's protocol",
     "batches": "A new site: checks in lists, inside a program",
     "stores": "A new site: single checks, beside shared stores",
@@ -79,7 +87,8 @@ def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
     """
     return {
         "moved": _moved(),
-        "concurrency": [case for connections in CURVE if connections != 64 for case in _beside_postgrey(connections)],
+        "concurrency": _concurrency(),
+        "slow": _slow(),
         "postfix": _postfix(),
         "batches": _batches(),
         "stores": _stores(),
@@ -111,7 +120,7 @@ def _submit(in_flight: int) -> Case:
 
 def _moved() -> list[Case]:
     return [
-        _long("postgrey-moved", "postgrey on one host, with the same data", 64, UsedPostgrey, stored=NO_DISK),
+        _long("postgrey-moved", "postgrey on one host, with the same data", 64, UsedPostgrey, stored=ONLY_DISK),
         _long("serve-moved", "**`serve`, as installed**", 64, MovedServed),
         _long("check-moved", "`check` in threads, as installed", THREADS, partial(MovedEmbedded, call="check")),
         _long("acheck-moved", "`acheck` in tasks, as installed", TASKS, partial(MovedEmbedded, call="acheck")),
@@ -123,24 +132,39 @@ def _sustained() -> list[Case]:
     """Return the sustained cases with cold ones of their own, because only the figures of one run are comparable."""
 
     def beside_postgrey(suffix: str, warm_up: float) -> list[Case]:
-        theirs = _long(f"postgrey-{suffix}", f"postgrey on one host, {suffix}", 64, UsedPostgrey, stored=NO_DISK)
+        theirs = _long(f"postgrey-{suffix}", f"postgrey on one host, {suffix}", 64, UsedPostgrey, stored=ONLY_DISK)
         ours = _long(f"serve-{suffix}", f"`serve`, as installed, {suffix}", 64, MovedServed)
         return [replace(case, warm_up=warm_up, seconds=SUSTAINED_SECONDS) for case in (theirs, ours)]
 
     return [*beside_postgrey("cold", Case.warm_up), *beside_postgrey("sustained", SUSTAINED_WARM_UP)]
 
 
-def _beside_postgrey(connections: int) -> list[Case]:
-    ours, theirs = CURVE[connections]
+def _beside_postgrey(names: tuple[str, str], connections: int, seconds: float, sync_delay_ms: int = 0) -> list[Case]:
+    ours, theirs = names
+    postgrey, served = (partial(peer, sync_delay_ms=sync_delay_ms) for peer in (Postgrey, Served))
     return [
-        _long(theirs, "postgrey on one host", connections, Postgrey, stored=NO_DISK),
-        _long(ours, "`serve`, as installed", connections, Served),
+        Case(theirs, "postgrey on one host", connections, [postgrey], seconds, ONLY_DISK),
+        Case(ours, "`serve`, as installed", connections, [served], seconds, MAJORITY),
+    ]
+
+
+def _concurrency() -> list[Case]:
+    """Return the curve without its point at 64 connections, which is among the headline cases."""
+    points = [(names, connections) for connections, names in CURVE.items() if connections != 64]
+    return [case for names, connections in points for case in _beside_postgrey(names, connections, SHORT_SECONDS)]
+
+
+def _slow() -> list[Case]:
+    return [
+        case
+        for connections, names in SLOW_CURVE.items()
+        for case in _beside_postgrey(names, connections, SHORT_SECONDS, SYNC_DELAY_MS)
     ]
 
 
 def _postfix() -> list[Case]:
     return [
-        *_beside_postgrey(64),
+        *_beside_postgrey(CURVE[64], 64, LONG_SECONDS),
         _long("serve-11m", "`serve` with 11 million triplets", 64, partial(AgedServed, age=LARGE_SITE)),
         _long("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
         _long("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
@@ -161,7 +185,7 @@ def _batches() -> list[Case]:
 def _stores() -> list[Case]:
     return [
         _short("valkey", "Valkey with `WAITAOF`", 256, *valkey.LAYOUTS),
-        _short("redis", "Redis with `WAIT`", 256, Redis, stored=ONE_DISK),
+        _short("redis", "Redis with `WAIT`", 256, Redis),
         _submit(256),
         _short("postgres", "PostgreSQL, synchronous standby", 64, Postgres),
         _short("etcd", "etcd", 256, *etcd.LAYOUTS),
@@ -200,7 +224,7 @@ def _workers() -> list[Case]:
         theirs = partial(RedisPy, call="check", threads=threads)
         return [
             _short(f"worker-{suffix}", f"`greylist.check`, {shape}", 48, ours),
-            _short(f"redis-py-{suffix}", f"redis-py's check, {shape}", 48, theirs, stored=ONE_DISK),
+            _short(f"redis-py-{suffix}", f"redis-py's check, {shape}", 48, theirs),
         ]
 
     return [
@@ -261,7 +285,7 @@ RATIOS: Final = (
     Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
     Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),
     # The others have no target.
-    *(Ratio(ours, theirs) for ours, theirs in CURVE.values() if ours != "serve"),
+    *(Ratio(ours, theirs) for curve in CURVES.values() for ours, theirs in curve.values() if ours != "serve"),
     Ratio("serve-cold", "postgrey-cold"),
     Ratio("serve-cold", "postgrey-cold", figure="p99_ms"),
     Ratio("serve-sustained", "postgrey-sustained"),

@@ -18,26 +18,32 @@ OURS: Final = ("serve", "submit", "many", "check", "acheck", "counter", "dict")
 
 
 def draw_curves(results: Results, file: Path) -> None:
-    """Save the plot of rate and latency against the number of connections, for `serve` and postgrey."""
-    figure = Figure(figsize=(10, 4), layout="constrained")
-    rate, latency = figure.subplots(ncols=2)
-    ours, theirs = ([results.rows[name] for name in names] for names in zip(*cases.CURVE.values(), strict=True))
-    for name, rows, color in (("raftcluster", ours, "tab:blue"), ("postgrey", theirs, "dimgrey")):
-        _draw_curve(rate, rows, "rate", name, color, "o-")
-        _draw_curve(latency, rows, "p50_ms", f"{name}, median", color, "o-")
-        _draw_curve(latency, rows, "p99_ms", f"{name}, p99", color, ".--")
-    rate.set_ylim(bottom=0)
-    latency.set_yscale("log")
-    for axes, title in ((rate, "Checks per second"), (latency, "Milliseconds until the answer")):
-        axes.set_title(title, loc="left", fontweight="bold", fontsize=11)
-        axes.set_xscale("log")
-        axes.set_xticks([*cases.CURVE], [*map(str, cases.CURVE)])
-        axes.set_xlabel("Connections")
-        axes.minorticks_off()
-        axes.yaxis.set_major_formatter("{x:,g}")
-        axes.spines[["top", "right"]].set_visible(False)
-        axes.legend(frameon=False)
+    """Save the plot of rate and latency against the number of connections, with a column for each disk."""
+    figure = Figure(figsize=(10, 7), layout="constrained")
+    rates, latencies = figure.subplots(nrows=2, ncols=len(cases.CURVES), sharey="row")
+    for (disk, curve), rate, latency in zip(cases.CURVES.items(), rates, latencies, strict=True):
+        ours, theirs = ([results.rows[name] for name in names] for names in zip(*curve.values(), strict=True))
+        for name, rows, color in (("raftcluster", ours, "tab:blue"), ("postgrey", theirs, "dimgrey")):
+            _draw_curve(rate, rows, "rate", name, color, "o-")
+            _draw_curve(latency, rows, "p50_ms", f"{name}, median", color, "o-")
+            _draw_curve(latency, rows, "p99_ms", f"{name}, p99", color, ".--")
+        latency.set_yscale("log")
+        _label_curves(rate, f"Checks per second, {disk}")
+        _label_curves(latency, f"Milliseconds until the answer, {disk}")
+    rates[0].set_ylim(bottom=0)  # This ends the automatic scaling, so it comes after all curves.
     figure.savefig(file, dpi=100)
+
+
+def _label_curves(axes: Axes, title: str) -> None:
+    axes.set_title(title, loc="left", fontweight="bold", fontsize=11)
+    axes.set_xscale("log")
+    axes.set_xticks([*cases.CURVE], [*map(str, cases.CURVE)])
+    axes.set_xlabel("Connections")
+    axes.minorticks_off()
+    axes.tick_params(labelleft=True)
+    axes.yaxis.set_major_formatter("{x:,g}")
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.legend(frameon=False)
 
 
 def _draw_curve(axes: Axes, rows: list[Row], figure: str, label: str, color: str, style: str) -> None:
@@ -60,7 +66,7 @@ def draw_bars(results: Results, file: Path) -> None:
         _draw_group(axes, rows)
     figure.supxlabel(
         f"Answers per second at commit {results.commit}, as median and range of the rounds.\n"
-        "Calls in flight are in brackets. raftcluster is blue. Hatched bars do not wait for the disks of a majority.",
+        "Calls in flight are in brackets. raftcluster is blue. Hatched bars wait for fewer than two disks.",
         fontsize=10,
     )
     figure.savefig(file, dpi=100)
@@ -76,7 +82,7 @@ def _draw_group(axes: Axes, rows: dict[str, Row]) -> None:
             xerr=[[median - min(rates)], [max(rates) - median]],
             color="tab:blue" if name.startswith(OURS) else "darkgrey",
             edgecolor="white",
-            hatch="//" if row.stored in (cases.NO_DISK, cases.ONE_DISK) else "",
+            hatch="//" if row.stored in (cases.NO_DISK, cases.ONLY_DISK) else "",
         )
         axes.annotate(f"{median:,.0f}", (max(rates), place), xytext=(5, 0), textcoords="offset points", va="center")
     labels = [f"{row.label} ({row.in_flight:,})".replace("`", "").replace("*", "") for row in rows.values()]

@@ -39,7 +39,7 @@ def _names_in(*groups: str) -> frozenset[str]:
 
 SUMMARY: Final = Section(
     "./run bench --write",
-    frozenset({"many-defaults", "many-plain"}.union(*cases.CURVE.values())),
+    frozenset({"many-defaults", "many-plain"}.union(*cases.CURVE.values(), *cases.SLOW_CURVE.values())),
     PERFORMANCE_PAGE,
     Path("benchmarks/summary.json"),
     report.summary,
@@ -49,9 +49,10 @@ SUSTAINED: Final = Section(
 )
 FULL_TABLE: Final = Section(
     "./run bench all --write",
-    _names_in(*cases.HEADINGS) - SUSTAINED.names,
+    _names_in(*cases.HEADINGS) - _names_in("slow", "sustained"),
     Path("benchmarks/RESULTS.md"),
     Path("benchmarks/samples.json"),
+    report.table_with_targets,
 )
 SECTIONS: Final = (SUMMARY, SUSTAINED, FULL_TABLE)
 

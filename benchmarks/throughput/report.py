@@ -9,7 +9,7 @@ from typing import Final
 from benchmarks.support.load import Sample
 from benchmarks.support.results import Results, Row
 from benchmarks.throughput import cases
-from benchmarks.throughput.cases import BASE, CURVE, HEADINGS, RATIOS, Ratio
+from benchmarks.throughput.cases import BASE, CURVE, CURVES, HEADINGS, RATIOS, Ratio
 
 UNEVEN_FACTOR: Final = 2
 """The table gives the range of a case's rates if one round was this much faster than another."""
@@ -19,11 +19,6 @@ STALL_SECONDS: Final = 1.0
 _HEAD: Final = (
     "| case | an answer waits for | in flight | seconds | per second | p99, ms | CPU, µs | written, kB | ratio |\n"
     "|---|---|--:|--:|--:|--:|--:|--:|---|"
-)
-_SUMMARY_HEAD: Final = (
-    "| connections | `serve`, checks per second | postgrey | `serve`, times postgrey "
-    "| `serve`, median and p99 in ms | postgrey |\n"
-    "|--:|--:|--:|--:|--:|--:|"
 )
 _FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99"}
 
@@ -62,6 +57,13 @@ def _values(ratio: Ratio, rows: Mapping[str, Row]) -> list[float]:
     return ours.ratios(rows[ratio.against], ratio.figure)
 
 
+def _quoted(ratio: Ratio, rows: Mapping[str, Row]) -> str:
+    """Return a ratio as every table shows it: with the failed checks of both sides, because they distort it."""
+    sides = (ratio.case, ratio.against)
+    failures = [f"**(failed checks of `{name}`: {rows[name].errors})**" for name in sides if rows[name].errors]
+    return " ".join([_spread(_values(ratio, rows)), *failures])
+
+
 def _present(rows: Mapping[str, Row]) -> list[Ratio]:
     """Return the ratios of which the run has both sides."""
     return [ratio for ratio in RATIOS if ratio.case in rows and ratio.against in rows]
@@ -98,7 +100,7 @@ def targets(results: Results) -> str:
         if ratio.reach is not None:
             figure = f"{_FIGURES[ratio.figure]}, times {_rival(ratio, results)}"
             verdicts = [verdict(ratio, bound, rows) for bound in (ratio.reach, ratio.aim)]
-            lines.append(_cells(f"`{ratio.case}`", figure, _spread(_values(ratio, rows)), *verdicts))
+            lines.append(_cells(f"`{ratio.case}`", figure, _quoted(ratio, rows), *verdicts))
     return "\n".join(lines) if lines[2:] else ""
 
 
@@ -106,7 +108,7 @@ def _ratios(name: str, results: Results) -> Iterable[str]:
     for ratio in _measured(results.rows):
         if ratio.case == name:
             figure = "" if ratio.figure == "rate" else f"{_FIGURES[ratio.figure]}: "
-            yield f"{figure}{_spread(_values(ratio, results.rows))} of {_rival(ratio, results)}"
+            yield f"{figure}{_quoted(ratio, results.rows)} of {_rival(ratio, results)}"
 
 
 def _written(row: Row) -> str:
@@ -183,23 +185,34 @@ def table(results: Results) -> str:
     return "\n".join([*lines, "", _facts(results), *_sizes(results.rows)])
 
 
+def table_with_targets(results: Results) -> str:
+    """Return the table of all cases, and below it the verdicts on their targets."""
+    return f"{table(results)}\n\n{targets(results)}"
+
+
 def summary(results: Results) -> str:
-    """Return the short table of rates and latencies by connections, and a sentence about `check_many`."""
+    """Return the short table of rates and latencies by connections and disk, and a sentence about `check_many`."""
+    rows = results.rows
 
     def median(name: str, figure: str = "rate") -> str:
-        return _rounded(statistics.median(results.rows[name].values(figure)))
+        return _rounded(statistics.median(rows[name].values(figure)))
 
-    def ratio(name: str, against: str) -> str:
-        return _spread(_values(Ratio(name, against), results.rows))
+    def point(ours: str, theirs: str) -> list[str]:
+        sides = [f"{median(name)}<br>{median(name, 'p50_ms')} / {median(name, 'p99_ms')} ms" for name in (ours, theirs)]
+        return [*sides, _quoted(Ratio(ours, theirs), rows)]
 
-    lines = [_SUMMARY_HEAD]
-    for connections, pair in CURVE.items():
-        latencies = [f"{median(name, 'p50_ms')} and {median(name, 'p99_ms')}" for name in pair]
-        lines.append(_cells(connections, *map(median, pair), ratio(*pair), *latencies))
-    lists = (
-        f"Inside a program, `check_many` answers **{median('many-defaults')} checks per second**, "
-        f"and {median('many-plain')} without the C extension.\n"
-        f"The extension's gain is a factor of {ratio('many-defaults', 'many-plain')}."
+    head = [title for disk in CURVES for title in (f"`serve`,<br>{disk}", f"postgrey,<br>{disk}", "ratio")]
+    lines = [_cells("connections", *head), "|--:" * (1 + len(head)) + "|"]
+    for connections in CURVE:
+        lines.append(_cells(connections, *(cell for curve in CURVES.values() for cell in point(*curve[connections]))))
+    legend = (
+        "Each cell has the checks per second, and below them the median and the p99 of their latency.\n"
+        "A ratio is the rate of `serve` divided by that of postgrey."
     )
-    failures = [f"**In `{name}`, {row.errors} checks failed.**" for name, row in results.rows.items() if row.errors]
-    return "\n".join([*lines, "", lists, *failures, "", _facts(results)])
+    lists = (
+        f"Inside a program, with {rows['many-defaults'].in_flight:,} mails in flight and on this disk, `check_many` "
+        f"answers **{median('many-defaults')} checks per second**,\n"
+        f"and {median('many-plain')} without the C extension. "
+        f"The extension's gain is a factor of {_quoted(Ratio('many-defaults', 'many-plain'), rows)}."
+    )
+    return "\n".join([*lines, "", legend, "", lists, "", _facts(results)])

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -153,7 +154,7 @@ def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Pat
     assert Results.load(tmp_path / "results.json") == results
     theirs, ours = report.table(results).splitlines()[3:5]
     assert theirs.endswith("| **1 failed** |")
-    assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) of")
+    assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) ")
 
 
 def test_incomplete_benchmark_results_cannot_be_published() -> None:
@@ -232,15 +233,38 @@ def test_summary_with_a_missing_point_is_not_published() -> None:
     assert publication.objections(results) == ["the run lacks postgrey-1"]
 
 
-def test_summary_shows_where_postgrey_is_faster_and_where_checks_failed() -> None:
+def test_summary_shows_both_disks_side_by_side() -> None:
     results = whole_run(SUMMARY)
     results.rows["serve-4"].samples = [sample(rate, 9, p50_ms=4) for rate in (400, 600)]
-    results.rows["postgrey-4"].samples = [sample(2000, 5, p50_ms=2), sample(2000, 5, p50_ms=2, errors=Counter("x"))]
+    results.rows["postgrey-4"].samples = [sample(2000, 5, p50_ms=2)] * 2
+    results.rows["serve-slow-4"].samples = [sample(450, 12, p50_ms=8)] * 2
+    results.rows["postgrey-slow-4"].samples = [sample(300, 15, p50_ms=13)] * 2
     results.rows["many-plain"].samples = [sample(40), sample(50)]
     text = report.summary(results)
-    assert "\n| 4 | 500 | 2,000 | 0.25 (0.20-0.30) | 4 and 9 | 2 and 5 |\n" in text
+    fast = "500<br>4 / 9 ms | 2,000<br>2 / 5 ms | 0.25 (0.20-0.30)"
+    slow = "450<br>8 / 12 ms | 300<br>13 / 15 ms | 1.50 (1.50-1.50)"
+    assert f"\n| 4 | {fast} | {slow} |\n" in text
     assert "a factor of 2.25 (2.00-2.50)." in text
-    assert "**In `postgrey-4`, 1 checks failed.**" in text
+
+
+@pytest.mark.parametrize("render", [report.summary, report.table, report.targets])
+@pytest.mark.parametrize("failing", ["serve", "postgrey"])
+def test_every_table_reports_failed_checks_at_the_ratio(render: Callable[[Results], str], failing: str) -> None:
+    results = whole_run(SUMMARY)
+    results.rows["serve"].samples = [sample(700), sample(700)]
+    assert "failed" not in render(results)
+    results.rows[failing].samples[0].errors = Counter(timeout=8)
+    assert f"7.00 (7.00-7.00) **(failed checks of `{failing}`: 8)**" in render(results)
+
+
+def test_published_table_shows_the_missed_targets() -> None:
+    assert "| ≥ 3.5 **missed** | ≥ 5 **missed** |" in FULL_TABLE.render(whole_run(FULL_TABLE))
+
+
+@pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.samples.stem)
+def test_saved_samples_have_the_cases_of_their_section_and_agree_on_their_durability(section: Section) -> None:
+    saved, expected = Results.load(ROOT / section.samples).rows, whole_run(section).rows
+    assert {name: saved[name].stored for name in saved} == {name: expected[name].stored for name in expected}
 
 
 def test_publishing_a_full_run_replaces_every_section(checkout: Path) -> None:

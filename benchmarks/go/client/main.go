@@ -60,6 +60,21 @@ func loop(caller int, c checker, next arrivals, mail *stream.Stream, tally *stre
 	tally.Waited(time.Since(decided)) // A pause that lasts until the end counts, too.
 }
 
+// checkOnce returns when every caller has made one check, and so the server has accepted all connections.
+// postgrey accepts only one in each turn of its loop, in which it also serves all the others. Under load, the last of
+// 300 would wait in the listen queue until its check timed out. A failure here is ignored, like one in the warm-up.
+func checkOnce(checkers []checker, mail *stream.Stream) {
+	var running sync.WaitGroup
+	for _, c := range checkers {
+		running.Add(1)
+		go func(c checker) {
+			defer running.Done()
+			_, _ = c.check(time.Now().Add(requestTimeout), mail.Next())
+		}(c)
+	}
+	running.Wait()
+}
+
 func (o options) trust() (*tls.Config, error) {
 	root, err := os.ReadFile(o.ca)
 	if err != nil {
@@ -115,6 +130,8 @@ func main() {
 	if *isLive {
 		run := newLiveRun(o.endpoints, checkers, mail)
 		sleep, finish = run.sleep, run.report
+	} else if *rate == 0 {
+		checkOnce(checkers, mail)
 	}
 
 	var measuring, stop atomic.Bool

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import raftcluster
-from benchmarks.support import creation, go, mail
+from benchmarks.support import creation, go, mail, slow_syncs
 from benchmarks.support.aged import SETTLED_CPU_SHARE, SETTLED_SECONDS, Age, try_checkpoint
 from benchmarks.support.load import Sample, Window, allocated_bytes, cpu_seconds
 from benchmarks.support.paths import ROOT
@@ -154,6 +154,7 @@ class Served(Servers):
         extension: Whether the nodes use the C extension.
         rate: Checks a second that arrive at random times. Without it, each answer is followed by the next check.
         delay_ms: How long bytes travel from one node to another.
+        sync_delay_ms: How much longer each sync of a node takes.
     """
 
     def __init__(
@@ -165,6 +166,7 @@ class Served(Servers):
         extension: bool = True,
         rate: float = 0,
         delay_ms: float = 0,
+        sync_delay_ms: int = 0,
     ) -> None:
         super().__init__(directory)
         self._python = python
@@ -172,6 +174,7 @@ class Served(Servers):
         self._has_extension = extension
         self._rate = rate
         self._delay_ms = delay_ms
+        self._sync_delay_ms = sync_delay_ms
 
     def start(self) -> None:
         self._name_server_address = _start_name_server(self)
@@ -201,7 +204,7 @@ class Served(Servers):
     def _serve(self, name: str, policy: str) -> None:
         program = Path(self._python or sys.executable).with_name("raftcluster")
         options = ["--policy", f"inet:{policy}", *self._options(name)]
-        environment = _environment(extension=self._has_extension)
+        environment = {**_environment(extension=self._has_extension), **slow_syncs.variables(self._sync_delay_ms)}
         self.spawn(name, [program, "-C", self.directory / name, "serve", *options], env=environment)
 
     def _wait_until_ready(self) -> None:

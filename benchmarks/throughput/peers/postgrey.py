@@ -1,11 +1,13 @@
-"""postgrey with its defaults: one host, no replication, a Berkeley DB whose transactions are not synced."""
+"""postgrey with its defaults: one host, no replication, and a Berkeley DB that it syncs before each answer."""
 
 from __future__ import annotations
 
 import os
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
+from benchmarks.support import slow_syncs
 from benchmarks.support.load import Sample, Window
 from benchmarks.support.mail import DELAY
 from benchmarks.throughput import moved_site
@@ -17,7 +19,14 @@ USER = "postgrey"
 
 
 class Postgrey(Servers):
-    """Asked over Postfix's policy protocol, on a connection for each check in flight."""
+    """Asked over Postfix's policy protocol, on a connection for each check in flight.
+
+    Each of its syncs takes `sync_delay_ms` longer.
+    """
+
+    def __init__(self, directory: Path, *, sync_delay_ms: int = 0) -> None:
+        super().__init__(directory)
+        self._sync_delay_ms = sync_delay_ms
 
     def start(self) -> None:
         (port,) = free_ports(1)
@@ -27,7 +36,8 @@ class Postgrey(Servers):
             for path in (self.directory, *self.directory.iterdir()):
                 shutil.chown(path, USER, USER)
             command += [f"--user={USER}", f"--group={USER}"]
-        client.wait_for_port(self.spawn("postgrey", command), port)
+        environment = {**os.environ, **slow_syncs.variables(self._sync_delay_ms)}
+        client.wait_for_port(self.spawn("postgrey", command, env=environment), port)
 
     def measure(self, window: Window) -> Sample:
         return client.measure(window, "policy", [self.address], self)

@@ -1,7 +1,7 @@
 """Redis 7: a primary and two replicas on loopback, mutual TLS everywhere, `appendfsync always` on all three.
 
 A check is a Lua script on the primary, followed by `WAIT 1`, which returns when at least one replica has received it.
-(With this setting the replica writes it to its own file before it acknowledges, but Redis 7.0 does not promise that.)
+With this setting the replica syncs it to its own file before it acknowledges, although Redis 7.0 does not promise that.
 """
 
 from __future__ import annotations
