@@ -57,11 +57,15 @@ def _values(ratio: Ratio, rows: Mapping[str, Row]) -> list[float]:
     return ours.ratios(rows[ratio.against], ratio.figure)
 
 
-def _quoted(ratio: Ratio, rows: Mapping[str, Row]) -> str:
-    """Return a ratio as every table shows it: with the failed checks of both sides, because they distort it."""
+def _quoted(ratio: Ratio, rows: Mapping[str, Row], rival: str = "") -> str:
+    """Return a ratio as every table shows it: with the failed checks of both sides, because they distort it.
+
+    `rival` is the name of the other side, for a table that has it in no other column.
+    """
+    value = _spread(_values(ratio, rows))
     sides = (ratio.case, ratio.against)
     failures = [f"**(failed checks of `{name}`: {rows[name].errors})**" for name in sides if rows[name].errors]
-    return " ".join([_spread(_values(ratio, rows)), *failures])
+    return " ".join([f"{value} of {rival}" if rival else value, *failures])
 
 
 def _present(rows: Mapping[str, Row]) -> list[Ratio]:
@@ -108,7 +112,7 @@ def _ratios(name: str, results: Results) -> Iterable[str]:
     for ratio in _measured(results.rows):
         if ratio.case == name:
             figure = "" if ratio.figure == "rate" else f"{_FIGURES[ratio.figure]}: "
-            yield f"{figure}{_quoted(ratio, results.rows)} of {_rival(ratio, results)}"
+            yield figure + _quoted(ratio, results.rows, _rival(ratio, results))
 
 
 def _written(row: Row) -> str:

@@ -154,7 +154,7 @@ def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Pat
     assert Results.load(tmp_path / "results.json") == results
     theirs, ours = report.table(results).splitlines()[3:5]
     assert theirs.endswith("| **1 failed** |")
-    assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) ")
+    assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) of")
 
 
 def test_incomplete_benchmark_results_cannot_be_published() -> None:
@@ -254,7 +254,8 @@ def test_every_table_reports_failed_checks_at_the_ratio(render: Callable[[Result
     results.rows["serve"].samples = [sample(700), sample(700)]
     assert "failed" not in render(results)
     results.rows[failing].samples[0].errors = Counter(timeout=8)
-    assert f"7.00 (7.00-7.00) **(failed checks of `{failing}`: 8)**" in render(results)
+    text = render(results).replace(") of `postgrey` ", ") ")
+    assert f"7.00 (7.00-7.00) **(failed checks of `{failing}`: 8)**" in text
 
 
 def test_published_table_shows_the_missed_targets() -> None:

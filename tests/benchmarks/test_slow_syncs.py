@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.support import slow_syncs
+from benchmarks.throughput import cases
 from tests.support.helpers import NEVER_SECONDS, PATIENCE_SECONDS
 
 pytestmark = pytest.mark.slow
@@ -43,3 +44,8 @@ def test_buffered_writes_are_not_delayed(tmp_path: Path) -> None:
     calls = "; ".join(write.format("plain") for write in WRITES)
     assert seconds_of(calls, int(NEVER_SECONDS * 1000), tmp_path) < NEVER_SECONDS
     assert (tmp_path / "file").read_bytes().startswith(b"xx\0")
+
+
+def test_both_programs_get_the_same_delay_in_every_slow_case() -> None:
+    delays = {layout.keywords["sync_delay_ms"] for case in cases.groups()["slow"] for layout in case.layouts}
+    assert delays == {cases.SYNC_DELAY_MS}
