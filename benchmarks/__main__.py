@@ -1,187 +1,37 @@
-"""Measures the greylist's write throughput and other rates, beside other systems.
+"""`python -m benchmarks` measures greylist writes, and needs only the installed library.
 
-benchmarks/README.md has the method.
+A command line with anything but the options of `writes` belongs to `suite`, which needs much more.
 """
 
 from __future__ import annotations
 
-import argparse
-import os
-import signal
-import stat
 import sys
-import tempfile
-import time
-from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
-from typing import Final
 
-from benchmarks.support import mail
-from benchmarks.support.load import Window
+from benchmarks import prerequisites
 from benchmarks.support.paths import ROOT
-from benchmarks.support.results import Results, Row, commit, machine, release
-from benchmarks.throughput import cases, moved_site, publication, report, rounds
-from benchmarks.throughput.rounds import Case
-
-DIRECTORY: Final = ROOT / "build/bench"
-OPEN_DIRECTORY: Final = Path("/var/tmp")
-ALL: Final = "all"
-MILLION: Final = 1_000_000
-TABLE_SECONDS: Final = 30
-OTHERS: Final = """\
-benchmarks with their own command (`python` is .venv/bin/python):
-  ./run bench --policy ADDRESS...           the throughput of running servers
-  ./run bench --replay                      which mail of a day is delayed
-  python -m benchmarks.latency.overload     floods, long lists and bursts
-  python -m benchmarks.latency.tick_thread  how long reads hold the tick thread
-  python -m benchmarks.waiting              an event loop with waiting tasks
-  python -m benchmarks.disk FOLDER          reads and writes for each check
-  python -m benchmarks.large_site FOLDER    joins and restarts with large tables
-  python -m benchmarks.observers            what observers cost the leader
-  python -m benchmarks.held_copies FOLDER   the memory of a large quarantine
-  python -m benchmarks.held_search FOLDER   searches in a large quarantine
-"""
 
 
-def build_parser() -> argparse.ArgumentParser:
-    known = "; ".join(f"{name}: {' '.join(c.name for c in group)}" for name, group in cases.groups().items())
-    parser = argparse.ArgumentParser(
-        prog="./run bench", description=__doc__, epilog=OTHERS, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    add = parser.add_argument
-    default = "default: those of the summary, in under ten minutes"
-    add("cases", nargs="*", metavar="CASE", help=f"cases, groups, or `{ALL}` that are published ({default}). {known}")
-    add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
-    add("--rounds", type=int, default=3, help="default: %(default)s")
-    add("--seconds", type=float, help="of every case in a round (default: each case has its own)")
-    add("--warm-up", type=float, help="seconds before that (default: each case has its own)")
-    add("--seed", type=int, default=1, help="of the mail, its arrivals and the curve's keys (default: %(default)s)")
-    add("--directory", type=Path, default=DIRECTORY, help="for the servers' data: choose a real disk")
-    add("--json", type=Path, metavar="FILE", help="for the samples (default: results.json in the directory)")
-    add("--from", dest="source", type=Path, metavar="FILE", help="measure nothing, and report these samples")
-    add("--write", action="store_true", help="publish the run in docs/background/performance.md and benchmarks/")
-    add("--profile", default="", metavar="COMMAND", help="runs for each server's {pid} and {name}, and ends by SIGINT")
-    add = parser.add_argument_group("measurements of one part, instead").add_argument
-    add("--table", type=int, nargs="?", const=MILLION, metavar="TRIPLETS", help="cost of clean-up and statistics")
-    add("--lists", type=int, nargs="?", const=100_000, metavar="ENTRIES", help="cost of long lists")
-    add("--memory", type=int, nargs="?", const=MILLION, metavar="ROWS", help="a node's memory with a large table")
-    add("--curve", action="store_true", help="what a new key costs the disk, by the size of its table")
-    add("--counted", action="store_true", help="entries, fsyncs, messages and bytes of 1,000 checks")
-    add("--timeline", action="store_true", help="each check's time while nodes stop, return and join")
-    add("--distance", action="store_true", help="checks at hosts that are far apart, beside etcd (root)")
-    return parser
+def _prefer_installed_library() -> None:
+    """Search the checkout last. After `pip install .`, only the installed raftcluster has the C extension."""
+    sys.path.sort(key=lambda folder: Path(folder).resolve() == ROOT)
 
 
-def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[Case]:
-    """Return the cases that the command line names, or else those of the summary."""
-    baseline = options.baseline
-    python = baseline and (baseline / ".venv/bin/python" if baseline.is_dir() else baseline).absolute()
-    if python and not python.exists():
-        parser.error(f"--baseline: {python} does not exist; `./run demo` in that checkout makes it")
-    names = set(options.cases or publication.SUMMARY.names)
-    if ALL in names:
-        names = names - {ALL} | set(cases.HEADINGS)
-    groups = cases.groups(python)
-    if unknown := names - set(groups) - {case.name for group in groups.values() for case in group}:
-        parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
-    if not python and any(name.startswith(cases.BASE) for name in names):
-        parser.error("the cases base-* need --baseline")
-    is_whole = options.cases in ([], [ALL], ["sustained"])
-    if options.write and (not is_whole or options.seconds or options.warm_up is not None):
-        parser.error("--write publishes a whole run: name nothing, `all` or `sustained`, and no --seconds or --warm-up")
-    chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
-    if not python:
-        chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
-    if options.seconds:
-        chosen = [replace(case, seconds=options.seconds) for case in chosen]
-    if options.warm_up is not None:
-        chosen = [replace(case, warm_up=options.warm_up) for case in chosen]
-    return chosen
+def main() -> int:
+    _prefer_installed_library()
+    if not find_spec("pysyncobj"):
+        sys.exit(f"raftcluster is not installed. In a virtual environment, run: pip install -e {ROOT}")
+    from benchmarks import writes
 
+    options, others = writes.build_parser().parse_known_args()
+    if not others:
+        return writes.run(options.directory, options.seconds)
+    prerequisites.require(prerequisites.SUITE)
+    from benchmarks import suite
 
-def _reachable(directory: Path) -> Path:
-    """Return the place for the servers' data. Those that refuse to run as root have to reach it as another user."""
-    above = [directory.resolve(), *directory.resolve().parents]
-    is_open = all(each.stat().st_mode & stat.S_IXOTH for each in above)
-    return directory if is_open or os.geteuid() != 0 else OPEN_DIRECTORY
-
-
-def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
-    file = options.json or options.directory / "results.json"
-    baseline = options.baseline
-    baseline_name = release(baseline if baseline.is_dir() else baseline.parent) if baseline else ""
-    with tempfile.TemporaryDirectory(dir=_reachable(options.directory)) as name:
-        work = Path(name).resolve()
-        work.chmod(0o711)
-        results = Results(commit(), machine(work), options.seed, baseline_name)
-        window = Window(0, 0, 0, work / "mail", options.profile, options.seed)
-        mail.write_origins(window.mail, mail.draw_origins(options.seed))
-        mail.write_origins(moved_site.origins_file(window.mail), moved_site.draw_origins(options.seed))
-        print(f"{results.machine}. Data goes to {work}, samples to {file}.", flush=True)
-        began = time.monotonic()
-        for case, sample in rounds.measure(chosen, options.rounds, window, work / "data"):
-            row = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure)
-            results.rows.setdefault(case.name, row).samples.append(sample)
-            results.save(file)
-            print(f"{time.monotonic() - began:4.0f} s  {report.progress(case.name, case.figure, sample)}", flush=True)
-    return results
-
-
-def _measure_part(options: argparse.Namespace) -> int | None:
-    from benchmarks.disk import curve
-    from benchmarks.large_site import memory
-    from benchmarks.latency import distance, lists, table, timeline
-    from tests.support import counted_work
-
-    if options.table:
-        return table.run(options.directory, options.table, options.seconds or TABLE_SECONDS)
-    if options.lists:
-        return lists.run(options.directory, options.lists)
-    if options.memory:
-        memory.run(options.directory / "memory", options.memory)
-    elif options.curve:
-        curve.run(options.directory / "curve", options.seed)
-    elif options.distance:
-        distance.run(options.directory, options.seconds or distance.SECONDS, options.seed)
-    elif options.timeline:
-        timeline.run(options.directory / "timeline", options.directory / "timeline.png")
-    else:
-        counted_work.show(options.directory)
-    return None
-
-
-def _publish(results: Results) -> None:
-    from benchmarks.throughput import plot  # Matplotlib takes seconds to load.
-
-    if objections := publication.objections(results):
-        sys.exit(f"The page was not written: {'; '.join(objections)}.")
-    publication.write(results)
-    sections = publication.sections_of(results)
-    if publication.SUMMARY in sections:
-        plot.draw_curves(results, ROOT / "docs/background/plots/concurrency.png")
-    if publication.FULL_TABLE in sections:
-        plot.draw_bars(results, ROOT / "benchmarks/throughput.png")
-
-
-def main() -> None:
-    parser = build_parser()
-    options = parser.parse_args()
-    if options.rounds < 1 or (options.seconds is not None and options.seconds <= 0):
-        parser.error("--rounds and --seconds must be positive")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    options.directory.mkdir(parents=True, exist_ok=True)
-    if any(getattr(options, part) for part in ("table", "lists", "memory", "curve", "counted", "timeline", "distance")):
-        sys.exit(_measure_part(options))
-    if options.source:
-        results = Results.load(options.source)
-    else:
-        results = _compare(_choose(parser, options), options)
-    print(f"\n{report.table(results)}\n\n{report.targets(results)}")
-    if results.rows.keys() == publication.SUMMARY.names and not publication.objections(results):
-        print(f"\n{report.summary(results)}")
-    if options.write:
-        _publish(results)
+    return suite.main()
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -6,6 +6,7 @@ It prints the table "At a distance" for docs/background/performance.md. benchmar
 from __future__ import annotations
 
 import json
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -98,9 +99,13 @@ def _cells(leader: Mapping[str, Any], follower: Mapping[str, Any]) -> str:
     )
 
 
-def run(directory: Path, seconds: float, seed: int) -> None:
-    """Print a row for each layout and system. Only one system runs at a time."""
+def run(directory: Path, seconds: float, seed: int) -> int:
+    """Print a row for each layout and system. Only one system runs at a time.
+
+    Return 1 if a check of ours has failed at any host, or if a system has answered none, and otherwise 0.
+    """
     go.build()
+    failures = []
     with tempfile.TemporaryDirectory(dir=directory.resolve()) as work:
         window = Window(CONNECTIONS, seconds, WARM_UP_SECONDS, Path(work, "mail"), seed=seed)
         mail.write_origins(window.mail, mail.draw_origins(seed))
@@ -111,7 +116,14 @@ def run(directory: Path, seconds: float, seed: int) -> None:
                 data = Path(tempfile.mkdtemp(dir=work))
                 with Network(NODES, data, seed) as network, system(network, data, without_loss) as target:
                     network.set_lines(lines)
-                    leader, _, farthest = _load(network, data, target, window)
+                    hosts = _load(network, data, target, window)
+                leader, _, farthest = hosts
                 print(f"| {layout} | {label} | {_cells(leader, farthest)} |", flush=True)
+                has_failed = system is _ours and any(host["errors"] for host in hosts)
+                if has_failed or not any(host["checks"] for host in hosts):
+                    failures.append(f"{label} with {layout}")
     print(f"\nEach row is one sample of {seconds:g} s. Commit: {commit()}, seed: {seed}.")
     print(f"The machine had {machine(directory)}.")
+    if failures:
+        print(f"Checks have failed: {'; '.join(failures)}.", file=sys.stderr)
+    return 1 if failures else 0

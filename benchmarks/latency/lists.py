@@ -17,7 +17,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from raftcluster import Node
+from raftcluster import Node, Verdict
+from raftcluster.errors import RaftclusterError
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from tests.support.clusters import Cluster
@@ -108,18 +109,26 @@ def _turn(node: Node, draw: random.Random, clients: int, checks: int) -> float:
         for n in draw.choices(range(clients), k=checks)
     ]
     finished = threading.Semaphore(0)
+    failures: list[object] = []
 
-    def ask(*_: object) -> None:
+    def on_verdict(verdict: Verdict | None, error: RaftclusterError | None) -> None:
+        if verdict is None or verdict.degraded:
+            failures.append(error or verdict)
+        ask()
+
+    def ask() -> None:
         try:
             mail = mails.pop()
         except IndexError:
             finished.release()
         else:
-            node.greylist.submit(ask, **mail)
+            node.greylist.submit(on_verdict, **mail)
 
     used = time.process_time()
     for _ in range(IN_FLIGHT):
         ask()
     for _ in range(IN_FLIGHT):
         finished.acquire()
+    if failures:
+        raise RuntimeError(f"{len(failures)} checks were not decided, such as: {failures[0]}")
     return (time.process_time() - used) / checks

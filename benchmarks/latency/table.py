@@ -64,7 +64,7 @@ class Load:
 
         def on_verdict(verdict: Verdict | None, error: RaftclusterError | None) -> None:
             now = time.monotonic()
-            if verdict is None or verdict.reason != "new":
+            if verdict is None or verdict.degraded or verdict.reason != "new":
                 self.errors += 1
             if began >= self._from:
                 self._took.append(now - began)

@@ -5,24 +5,20 @@ from __future__ import annotations
 import json
 import math
 import os
+import shutil
 import statistics
 import subprocess
-import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
 
 import psutil
 
-from benchmarks.support import interpreter
+from benchmarks.support import host, interpreter
 from benchmarks.support.load import Sample
 from benchmarks.support.paths import ROOT
 from tests.released.releases import COMMITS
-
-PROBES: Final = 200
-PROBE_BYTES: Final = 4096
 
 
 @dataclass
@@ -90,7 +86,8 @@ class Results:
 def commit(checkout: Path = ROOT) -> str:
     """Return the commit's short hash, marked if the tree has changes."""
     command = ["git", "-C", str(checkout), "describe", "--always", "--dirty", "--exclude=*"]
-    return subprocess.run(command, capture_output=True, text=True).stdout.strip() or "unknown"
+    name = subprocess.run(command, capture_output=True, text=True).stdout.strip() if shutil.which("git") else ""
+    return name or "unknown"
 
 
 def release(checkout: Path) -> str:
@@ -105,22 +102,8 @@ def machine(directory: Path) -> str:
 
     They include the time of an fsync: on a memory file system it costs nothing, and the figures are meaningless.
     """
-    lines = Path("/proc/cpuinfo").read_text().splitlines()
-    model = next((line.split(":")[1].strip() for line in lines if "model name" in line), "unknown")
-    memory, fsync = psutil.virtual_memory().total / 2**30, _fsync_ms(directory / "fsync-probe")
+    memory, fsync = psutil.virtual_memory().total / 2**30, host.fsync_ms(directory)
     return (
-        f"{os.cpu_count()} cores ({model}), {memory:.0f} GiB, {fsync:.2f} ms for an fsync, "
+        f"{os.cpu_count()} cores ({host.processor()}), {memory:.0f} GiB, {fsync:.2f} ms for an fsync, "
         f"and Python {interpreter.describe()}"
     )
-
-
-def _fsync_ms(path: Path) -> float:
-    took = []
-    with path.open("wb", buffering=0) as file:
-        for _ in range(PROBES):
-            begun = time.perf_counter()
-            file.write(bytes(PROBE_BYTES))
-            os.fsync(file.fileno())
-            took.append(time.perf_counter() - begun)
-    path.unlink()
-    return statistics.median(took) * 1000

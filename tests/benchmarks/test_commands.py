@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.__main__ import build_parser
+from benchmarks.suite import build_parser
 from benchmarks.support.paths import ROOT
 from benchmarks.throughput import cases
 

@@ -1,0 +1,138 @@
+"""Named cases check their prerequisites first, and the exit code says whether the run has failed."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections import Counter
+from functools import partial
+from random import Random
+
+import pytest
+
+from benchmarks import prerequisites, suite
+from benchmarks.latency import lists, table
+from benchmarks.prerequisites import Need
+from benchmarks.support.load import Sample
+from benchmarks.support.results import Row
+from benchmarks.throughput import cases, rounds, systems
+from benchmarks.throughput.peers.ours import Embedded, Served
+from raftcluster.testing import Cluster
+
+CASES = {case.name: case for group in cases.groups().values() for case in group}
+RIVALS = ("postgrey", "hashicorp", "valkey", "redis", "postgres", "etcd", "pysyncobj")
+GOOD = Sample(checks=10, seconds=1)
+TIMEOUTS = Sample(checks=10, seconds=1, errors=Counter(timeout=2))
+FAILED = Sample(seconds=1, errors=Counter(["the round failed"]))
+
+
+@pytest.fixture
+def run(monkeypatch, tmp_path):
+    """Run the suite in this process, and undo what it does to the PATH and to SIGTERM."""
+
+    def run(*arguments):
+        monkeypatch.setattr(sys, "argv", ["benchmarks", *arguments, f"--directory={tmp_path}"])
+        return suite.main()
+
+    monkeypatch.setenv("PATH", os.environ["PATH"])
+    handler = signal.getsignal(signal.SIGTERM)
+    yield run
+    signal.signal(signal.SIGTERM, handler)
+
+
+def test_every_case_is_ours_or_a_rival():
+    assert {name for name, case in CASES.items() if not systems.is_ours(case)} == {
+        name for name in CASES if name.startswith(RIVALS)
+    }
+
+
+@pytest.mark.parametrize(
+    ("name", "samples", "fails"),
+    [
+        ("serve", [GOOD, GOOD], False),
+        ("serve", [GOOD, TIMEOUTS], True),
+        ("serve", [GOOD, FAILED], True),
+        ("counter", [GOOD, Sample(seconds=1)], True),
+        ("postgrey", [TIMEOUTS, TIMEOUTS], False),
+        ("postgrey", [GOOD, FAILED], False),
+        ("postgrey", [FAILED, FAILED], True),
+    ],
+)
+def test_our_failures_and_unmeasured_rivals_fail_the_run(name, samples, fails):
+    assert bool(systems.failure(CASES[name], Row("", 1, 1, "", "rate", samples))) == fails
+
+
+@pytest.mark.slow
+def test_failed_round_gives_exit_code_1(run, monkeypatch, capsys):
+    def start(self):
+        raise OSError("the disk is full")
+
+    monkeypatch.setattr(Embedded, "start", start)
+    assert run("many", "--rounds=1") == 1
+    assert "many could not be measured" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("many", ""),
+        ("many-defaults", "dnsmasq"),
+        ("base-serve", "dnsmasq go"),
+        ("serve-11m", "dnsmasq go"),
+        ("check-moved", "dnsmasq postgrey"),
+        ("worker-check", "dnsmasq"),
+        ("postgrey-moved", "go postgrey"),
+        ("redis-py-get", "redis redis-cli redis-server"),
+    ],
+)
+def test_case_needs_only_what_it_uses(name, expected):
+    assert {each.name for each in systems.prerequisites_of(CASES[name])} == {"setpriv", *expected.split()}
+
+
+def test_slower_syncs_need_a_compiler():
+    case = rounds.Case("", "", 1, [partial(Served, sync_delay_ms=2)], 1)
+    assert "gcc" in {each.name for each in systems.prerequisites_of(case)}
+
+
+def test_missing_programs_are_named_before_anything_is_measured(run, monkeypatch, tmp_path, capsys):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(prerequisites, "SBIN", ())
+    with pytest.raises(SystemExit, match="3"):
+        run("many", "serve")
+    assert "install --no-install-recommends dnsmasq-base golang-go util-linux\n" in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_programs_are_also_found_in_sbin(monkeypatch, tmp_path):
+    (tmp_path / "dnsmasq").touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    monkeypatch.setattr(prerequisites, "SBIN", (str(tmp_path),))
+    dnsmasq = Need("dnsmasq", "dnsmasq-base")
+    assert not dnsmasq.is_present()
+    prerequisites.search_sbin()
+    assert dnsmasq.is_present()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_table_keeps_the_other_files_of_its_directory(run, monkeypatch, tmp_path):
+    monkeypatch.setattr(table, "_phases", lambda *_: {"nothing else": [0.001]})
+    (tmp_path / "notes").touch()
+    assert run("--table") == 0
+    assert [each.name for each in tmp_path.iterdir()] == ["notes"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_lists_fail_if_the_cluster_does_not_decide(monkeypatch):
+    turn = partial(lists._turn, draw=Random(1), clients=10, checks=10)
+    with Cluster(2, replay=False) as cluster:
+        node = cluster[0]
+        assert turn(node) > 0
+
+        cluster.kill(1)
+        monkeypatch.setattr(node.greylist, "submit", partial(node.greylist.submit, deadline=0.1))
+        with pytest.raises(RuntimeError, match="10 checks were not decided"):
+            turn(node)
+        cluster.start(1)

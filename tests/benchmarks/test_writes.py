@@ -1,0 +1,133 @@
+"""`python -m benchmarks` measures greylist writes with only the library, and leaves nothing behind."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import contextmanager
+from pathlib import Path
+
+import psutil
+import pytest
+
+import raftcluster
+from benchmarks import writes
+from benchmarks.support.paths import ROOT
+from tests.support.helpers import NEVER_SECONDS, eventually
+
+ABSENT = ("psutil", "pytest", "trustme", "hypothesis", "matplotlib", "rich", "tests")
+
+
+@pytest.fixture
+def download(tmp_path):
+    """A folder with the benchmarks and the example, in which the libraries of the tests cannot be imported."""
+    folder = tmp_path / "download"
+    for name in ("benchmarks", "examples"):
+        shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+    (tmp_path / "sitecustomize.py").write_text(f"import sys\nsys.modules.update(dict.fromkeys({ABSENT}))\n")
+    return folder
+
+
+@contextmanager
+def started(download, *arguments):
+    environment = {**os.environ, "PYTHONPATH": str(download.parent), "PATH": os.defpath}
+    command = [sys.executable, "-m", "benchmarks", *arguments]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, cwd=download, env=environment, text=True, process_group=0, **pipes) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def run(download, *arguments):
+    with started(download, *arguments) as process:
+        output, errors = process.communicate(timeout=240)
+    assert "Traceback" not in errors
+    return process.returncode, output, errors
+
+
+@pytest.mark.slow
+def test_table_is_measured_with_only_the_library(download, tmp_path):
+    data = tmp_path / "new" / "data"
+    code, output, errors = run(download, "--seconds", "0.1", "--directory", data)
+    assert code == 0, errors
+    head, _, *rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in re.findall(r"(?m)^\|.*", output)]
+    assert head == ["Call", "Caller", "Concurrency", "Writes/s", "Median", "p99"]
+    calls = ["`check`", "`acheck`", "`check_many`"]
+    assert [row[:2] for row in rows] == [[call, caller] for caller in ("on the node", "a worker") for call in calls]
+    for row in rows:
+        _, median, p99 = (float(cell.removesuffix(" ms").replace(",", "")) for cell in row[3:])
+        assert 0 < median <= p99
+    assert re.search(r"All [1-9][\d,]* records", output)
+    assert re.search(r"Disk: .*\d ms for a sync", output)
+    assert re.search(rf"C extension: \**{re.escape(raftcluster.EXTENSION_STATE)}", output)
+    assert list(data.iterdir()) == []
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_signal_leaves_no_process_or_data(download, tmp_path, number):
+    data = tmp_path / "data"
+    with started(download, "--seconds", str(NEVER_SECONDS), "--directory", data) as process:
+        eventually(lambda: list(data.glob("*/mx3/control.sock")), what="the third node runs")
+        children = psutil.Process(process.pid).children(recursive=True)
+        os.killpg(process.pid, number)  # A terminal also signals the whole group.
+        _, errors = process.communicate(timeout=120)
+    assert process.returncode == 128 + number, errors
+    assert "Traceback" not in errors
+    assert len(children) >= 2
+    assert not [child for child in children if child.is_running()]
+    assert list(data.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_installed_library_is_preferred_to_the_sources_in_the_download(download):
+    # After `pip install .`, the sources have no C extension, and the installed package is in a folder of `sys.path`.
+    (download / "raftcluster").mkdir()
+    (download / "raftcluster/__init__.py").write_text("raise SystemExit('the sources were imported')")
+    (download.parent / "raftcluster").symlink_to(Path(raftcluster.__file__).parent)
+    code, output, errors = run(download, "--help")
+    assert code == 0, errors
+    assert "--directory" in output
+
+
+@pytest.mark.slow
+def test_named_case_says_how_to_install_missing_modules(download):
+    code, _, errors = run(download, "serve", "--rounds", "1")
+    assert code == 3
+    assert "psutil" in errors
+    assert f"pip install -e '{download}[bench]'" in errors
+    assert "./run bench serve --rounds 1" in errors
+
+
+@pytest.mark.slow
+def test_file_in_place_of_the_directory_is_an_error(download):
+    code, _, errors = run(download, "--directory", "benchmarks/README.md")
+    assert code == 1
+    assert "--directory must be" in errors
+
+
+@pytest.mark.parametrize("seconds", ["0", "-1", "nan", "inf", "soon"])
+def test_seconds_must_be_a_positive_number(seconds, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        writes.build_parser().parse_args([f"--seconds={seconds}"])
+    assert "must be a positive number" in capsys.readouterr().err
+
+
+def test_directory_in_memory_is_pointed_out():
+    assert "**The directory is on tmpfs" in writes.describe_disk(Path("/dev/shm"))
+
+
+@pytest.mark.parametrize(
+    ("failed", "records", "message"),
+    [(1, [5, 5, 5], "1 of 6 checks"), (0, [5, 5, 4], "5 checks were counted"), (0, [6, 6, 6], "5 checks were counted")],
+)
+def test_failed_checks_and_wrong_record_counts_fail_the_run(failed, records, message):
+    with pytest.raises(writes.Failure, match=message):
+        writes.verify(Counter(written=5, failed=failed), records)
