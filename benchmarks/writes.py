@@ -15,7 +15,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -153,11 +153,16 @@ def _print_table(directory: Path, seconds: float, interruption: Interruption) ->
     """Measure, verify, and return the number of writes. Each caller gets a new cluster, so both start alike."""
     written = 0
     print(HEAD, RULE, sep="\n", flush=True)
-    for label, cluster in (("on the node", example.three_nodes), ("a worker", _worker_of_three_nodes)):
+    for label, cluster in (("on the node", example.three_nodes), ("in a worker", _worker_of_three_nodes)):
         interruption.check()
-        with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as name, cluster(Path(name)) as caller:
+        # The nodes get relative paths, because that of a Unix socket may have only 107 bytes.
+        with (
+            tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as name,
+            chdir(name),
+            cluster(Path()) as caller,
+        ):
             outcomes = _print_rows(caller, label, seconds, interruption)
-            greylists = [caller.greylist, *(Client(Path(name, other)).greylist for other in example.OTHERS)]
+            greylists = [caller.greylist, *(Client(other).greylist for other in example.OTHERS)]
             verify(outcomes, [each.stats(consistency="linearizable")["records"] for each in greylists])
             written += outcomes["written"]
     interruption.check()
@@ -196,8 +201,9 @@ def _measure(directory: Path, seconds: float, interruption: Interruption) -> Non
     print(
         "\n* Each check writes a new record, and returns when two of the three nodes have synced it.\n"
         f"  All {written:,} records were counted on each node afterwards.\n"
-        "* The median and the p99 are those of one call, so for `check_many` of a whole list.\n"
-        "* Each node has its own process. A worker is another process, which calls its node over a Unix socket.\n"
+        "* The median and the p99 are the time of one call. For `check_many`, that is a whole list.\n"
+        "* Each node has its own process, and all calls go to the one that starts as the leader.\n"
+        "  A worker is another process, which calls that node over a Unix socket.\n"
         f"* Disk: {disk}\n"
         f"* Machine: {len(os.sched_getaffinity(0))} cores ({host.processor()}), Python {platform.python_version()}.\n"
         f"* C extension: {_describe_extension()}\n"

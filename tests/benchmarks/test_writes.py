@@ -54,13 +54,13 @@ def run(download, *arguments):
 
 @pytest.mark.slow
 def test_table_is_measured_with_only_the_library(download, tmp_path):
-    data = tmp_path / "new" / "data"
+    data = tmp_path / "new" / ("too long for a socket " * 5)
     code, output, errors = run(download, "--seconds", "0.1", "--directory", data)
     assert code == 0, errors
     head, _, *rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in re.findall(r"(?m)^\|.*", output)]
     assert head == ["Call", "Caller", "Concurrency", "Writes/s", "Median", "p99"]
     calls = ["`check`", "`acheck`", "`check_many`"]
-    assert [row[:2] for row in rows] == [[call, caller] for caller in ("on the node", "a worker") for call in calls]
+    assert [row[:2] for row in rows] == [[call, caller] for caller in ("on the node", "in a worker") for call in calls]
     for row in rows:
         _, median, p99 = (float(cell.removesuffix(" ms").replace(",", "")) for cell in row[3:])
         assert 0 < median <= p99
