@@ -53,7 +53,7 @@ def build_parser() -> argparse.ArgumentParser:
         prog="./run bench", description=__doc__, epilog=OTHERS, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    default = "default: those of the summary, in under ten minutes"
+    default = "default: those of the summary, in about ten minutes"
     add("cases", nargs="*", metavar="CASE", help=f"cases, groups, or `{ALL}` that are published ({default}). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
     add("--rounds", type=int, default=3, help="default: %(default)s")
