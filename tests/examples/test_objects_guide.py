@@ -25,7 +25,7 @@ import raftcluster
 from raftcluster.objects import Dict, Queue, RateExceeded, RateLimit, Table, command, named, rows
 from raftcluster.testing import Cluster
 from tests.objects.hosts import ObjectHost
-from tests.support import python_pages
+from tests.support import checkout, python_pages
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.python_pages import (
@@ -349,6 +349,30 @@ def assert_not_enabled(write: Callable[[], object]) -> None:
     with pytest.raises(raftcluster.Rejected) as refusal:
         write()
     assert refusal.value.code == "not-enabled"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_added_argument_is_refused_until_the_switch(load: Load, limits: ModuleType) -> None:
+    page = load("changing-a-class")
+    reference = (checkout.ROOT / "docs/reference/classes.md").read_text()
+    accepted, refused = re.findall(r"^Limits2\(node\).*", reference, re.MULTILINE)
+    with Cluster(3, limits.Limits, mail=False, replay=False) as cluster:
+
+        def upgrade(number: int) -> None:
+            cluster.stop(number)
+            page.node = cluster.start(number, raftcluster.Migration(old=limits.Limits(), new=page.Limits2()))
+
+        upgrade(0)
+        run(accepted, page)
+        assert_not_enabled(lambda: run(refused, page))
+
+        upgrade(1)
+        upgrade(2)
+        eventually(lambda: page.node.schemas()["limits"] == 2)
+        run(accepted, page)
+        run(refused, page)
+        assert page.Limits2(page.node).sent["anna"].recipients == 15
 
 
 @pytest.mark.slow
