@@ -46,7 +46,7 @@ def print_by_package(measurement: Coverage) -> None:
 
 def main() -> int:
     shutil.rmtree("build/coverage", ignore_errors=True)
-    arguments = sys.argv[1:] or ["--numprocesses=4", "--dist=worksteal"]
+    arguments = sys.argv[1:] or ["--numprocesses=4", "--dist=worksteal", "tests"]
     # A test that fails does not prevent the report.
     code = subprocess.run([sys.executable, "-m", "coverage", "run", "-m", "pytest", *arguments]).returncode
     measurement = Coverage()

@@ -42,6 +42,7 @@ def test_every_man_page_is_cross_referenced(pages: dict[str, str]) -> None:
     assert {f"{name}.1" for name in references} == set(pages)
 
 
+@pytest.mark.slow  # It needs groff.
 def test_man_page_matches_the_command_help(pages: dict[str, str]) -> None:
     command = main.commands["serve"]
     text = " ".join(printed(pages["raftcluster-serve.1"]).split())
@@ -51,6 +52,7 @@ def test_man_page_matches_the_command_help(pages: dict[str, str]) -> None:
     assert [each.opts for each in options if each.opts[0] not in text] == []
 
 
+@pytest.mark.slow  # It needs groff.
 def test_roff_special_characters_are_escaped() -> None:
     lines = [".so /etc/hostname", "'<>' a\\nb --x ^~ `y` ü"]
     command = click.Command("raftcluster", help="Do it.\n\n\b\n" + "\n".join(lines))

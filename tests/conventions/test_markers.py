@@ -16,6 +16,7 @@ from tests.support.nightly_parts import PARTS
 
 FILES = {
     "plain": ("tests/node/test_a.py", ""),
+    "slow": ("tests/node/test_s.py", "pytest.mark.slow"),
     "costly": ("tests/node/test_b.py", "pytest.mark.nightly"),
     "root": ("tests/e2e/test_c.py", ""),
     "both": ("tests/e2e/test_d.py", "pytest.mark.nightly"),
@@ -64,11 +65,15 @@ def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None
     ("arguments", "expected"),
     [
         ("", {"plain"}),
+        ("-x", {"plain"}),
+        ("-m slow", {"slow"}),
+        ("-k test_s.py", {"slow"}),
+        ("tests", {"plain", "slow"}),
         ("-m nightly", {"costly", "soak"}),
         ("-m root", {"root"}),
         ("tests/e2e", {"root"}),
         ("tests/e2e -m nightly", {"both"}),
-        ("tests/node tests/e2e/test_d.py::test_both", {"plain", "both"}),
+        ("tests/node tests/e2e/test_d.py::test_both", {"plain", "slow", "both"}),
         ("--part library", {"costly"}),
         ("--part e2e", {"both"}),
         ("--part soak", {"soak"}),
@@ -77,6 +82,27 @@ def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None
 def test_pytest_arguments_select_the_expected_test_groups(project: Path, arguments: str, expected: set[str]) -> None:
     listed = run_pytest(project, f"--collect-only {arguments}").stdout
     assert set(re.findall(r"::test_(\w+)", listed)) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "-p xdist -n 2"])
+def test_plain_pytest_imports_no_end_to_end_test_and_names_the_other_tiers(project: Path, options: str) -> None:
+    (project / "tests/e2e/test_g.py").write_text("raise ImportError")
+    done = run_pytest(project, options)
+    assert done.returncode == 0
+    assert "1 passed" in done.stdout
+    assert "./run test slow" in done.stdout
+    assert "ImportError" in run_pytest(project, f"-m root {options}").stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "-p xdist -n 2"])
+def test_long_user_name_does_not_lengthen_the_paths_of_quick_tests(
+    project: Path, options: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LOGNAME", "firstname.lastname")
+    (project / "tests/node/test_h.py").write_text("def test_path(tmp_path): assert 'lastname' not in str(tmp_path)")
+    assert "2 passed" in run_pytest(project, options).stdout
 
 
 @pytest.mark.slow

@@ -207,7 +207,10 @@ def test_volatile_overlay_passes_with_a_remark(mount: str) -> None:
         (Failure.ACCOUNT, Check.ACCOUNT, "ssh-copy-id admin@mx1"),
     ],
 )
-def test_remaining_checks_are_inconclusive_after_an_ssh_failure(failure: Failure, wanted: Check, mends: str) -> None:
+def test_remaining_checks_are_inconclusive_after_an_ssh_failure(
+    failure: Failure, wanted: Check, mends: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Ssh, "presented_keys", lambda ssh: [])  # It would run ssh-keyscan against a real mx1.
     report = examined(ScriptedShell("mx1", error=lost(failure)))
     assert [each.check for each in report.failed] == [wanted]
     assert mends in row(report, wanted).remedy

@@ -80,6 +80,7 @@ def test_login_banners_are_stripped_from_command_output(word: str, stdin: str, g
     assert envelope.result(session) == CommandResult(3, stdin, word)
 
 
+@pytest.mark.slow  # It needs OpenSSH.
 def test_ssh_to_a_closed_port_raises_unavailable() -> None:
     (port,) = free_ports(1)
     with pytest.raises(Unavailable) as failed:
@@ -88,6 +89,7 @@ def test_ssh_to_a_closed_port_raises_unavailable() -> None:
     assert "Connection refused" in failed.value.message
 
 
+@pytest.mark.slow  # It needs OpenSSH.
 def test_fingerprints_and_known_hosts_lines_match_openssh(tmp_path: Path) -> None:
     file = tmp_path / "key"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(file)], check=True)

@@ -14,8 +14,8 @@ from raftcluster import codec
 from raftcluster.consensus import operations
 from raftcluster.consensus.applier import Applier
 from raftcluster.mail.greylist.machine import batch, check, clients, record, rules
-from raftcluster.native import extension
 from raftcluster.storage.tables import LmdbTableStore
+from tests.native.built import built_extension
 from tests.native.settings import draw_changes
 from tests.support.helpers import SEED, eventually
 from tests.support.program import FEATURE_OF, all_machines
@@ -128,7 +128,7 @@ def odd_row(chance, node, newest, now):
 @pytest.mark.parametrize("seed", range(SEED, SEED + 4 * SCALE))
 def test_batch_gives_the_same_results_and_rows_as_single_checks(seed, tmp_path, monkeypatch, caplog):
     caplog.set_level(logging.CRITICAL, "raftcluster.engine")
-    monkeypatch.setattr(batch, "CheckBatch", extension.CheckBatch)
+    monkeypatch.setattr(batch, "CheckBatch", built_extension().CheckBatch)
     nodes = ours, plain = Node(tmp_path / "batch", True), Node(tmp_path / "single", False)
     chance, now, newest, commands = Random(seed), 1_750_000_000_000, 1_000, 0
     for index in range(2, 300):

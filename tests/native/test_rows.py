@@ -4,15 +4,16 @@ from random import Random
 
 import pytest
 
-from raftcluster.native import PLAIN, extension
+from raftcluster.native import PLAIN
 from raftcluster.storage import runs
+from tests.native.built import built_extension
 from tests.support.helpers import SEED
 
 pytestmark = pytest.mark.slow
 
 
 def both(name):
-    return getattr(extension, name), PLAIN[name]
+    return getattr(built_extension(), name), PLAIN[name]
 
 
 def new_changes(chance, most):
@@ -39,9 +40,9 @@ def test_c_and_python_sort_and_merge_rows_identically():
 @pytest.mark.parametrize("row", [None, b"key", (), (None, b""), ("text", b""), (b"key", 1), (b"key",)])
 def test_malformed_row_raises_an_error(row):
     with pytest.raises((TypeError, ValueError, IndexError)):
-        list(extension.merged_rows([iter([(b"a", b"+"), row or [], (b"z", b"+")])], iter(()), runs.REMOVED))
+        list(built_extension().merged_rows([iter([(b"a", b"+"), row or [], (b"z", b"+")])], iter(()), runs.REMOVED))
     with pytest.raises(TypeError):
-        list(extension.sorted_rows({b"a": b"", row: 1}, b"+", runs.REMOVED))
+        list(built_extension().sorted_rows({b"a": b"", row: 1}, b"+", runs.REMOVED))
 
 
 def test_c_and_python_lookups_return_the_same_rows():

@@ -10,7 +10,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-from tests.support.checkout import ROOT
+from tests.support.checkout import ROOT, git
 
 LIST = Path("tests/released/releases.toml")
 
@@ -73,6 +73,15 @@ def features(release: str) -> list[str]:
     """Return the library's features that this release supports."""
     names = json.loads(file_in_force(release, "replicated.json").read_text())["names"]
     return [name.removeprefix("feature ") for name in names if name.startswith("feature ")]
+
+
+def has_history() -> bool:
+    """Tell whether `extract` can find every release. It cannot in a download or a shallow clone, or without git."""
+    try:
+        git(ROOT, "rev-list", "--no-walk", *COMMITS.values(), "--")
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        return False
+    return True
 
 
 def extract(release: str, folder: Path, *paths: str) -> None:

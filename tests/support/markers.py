@@ -1,7 +1,7 @@
 """The markers that decide when a test runs, and which packages it gets. tests/README.md has the rule for choosing one.
 
-A plain `pytest` stays safe and short, because tests that are marked `root` or `nightly` run only on request. They are
-still collected, so that a file which can no longer be imported fails the next run.
+A plain `pytest` runs the quick tests, which have no marker. Any selection also reaches those marked `slow`. Tests that
+are marked `root` or `nightly` run only if their file, their marker or their part is named.
 """
 
 from __future__ import annotations
@@ -11,8 +11,10 @@ import fcntl
 import importlib
 import os
 import re
+import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -26,6 +28,8 @@ LONG_TEST_SECONDS = 3600
 CLEAN_UP_SECONDS = 600
 CANNOT_RUN = pytest.StashKey[str]()
 """Why the selected tests cannot run."""
+TEMPORARY_FOLDER = pytest.StashKey[str]()
+"""The folder that `pytest_configure` has made. It is kept if a test fails."""
 NEEDS_PREPARATION = 3
 """The exit code with which `./run` asks for root or for packages."""
 
@@ -35,8 +39,49 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--install", action="store_true", help="install what packages.txt lists for the selected tests")
 
 
+def is_plain(config: pytest.Config) -> bool:
+    """Tell whether the command line selects no tests, and so asks for the quick ones."""
+    selects = any(config.getoption(name, None) for name in ("markexpr", "keyword", "part", "lf"))
+    return config.args_source is pytest.Config.ArgsSource.TESTPATHS and not selects
+
+
+def unwanted_markers(config: pytest.Config) -> set[str]:
+    """Return the markers whose tests are left out, unless their file or their part is named."""
+    if is_plain(config):
+        return {"slow", "root", "nightly"}
+    return {"root", "nightly"} - set(re.findall(r"\w+", config.option.markexpr))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Keep the user's name out of the quick tests' folders, because the path of a socket is limited to 107 bytes."""
+    if is_plain(config) and not config.option.basetemp:
+        config.option.basetemp = config.stash[TEMPORARY_FOLDER] = tempfile.mkdtemp(prefix="pytest-")
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    if TEMPORARY_FOLDER in session.config.stash and not session.testsfailed:
+        shutil.rmtree(session.config.stash[TEMPORARY_FOLDER], ignore_errors=True)
+
+
 def pytest_report_header() -> str:
     return "Tests marked root or nightly are deselected, unless you name their file, their markers, or their --part."
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if is_plain(config):
+        terminalreporter.write_line(
+            "These were the quick tests. `./run test slow`, `./run test root` and `./run nightly` run the others, "
+            "and install what they need. See tests/README.md."
+        )
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import tests/e2e only to deselect all of it. pytest does not ask about the paths that were named."""
+    if collection_path == NEEDS_ROOT and "root" in unwanted_markers(config) and not config.option.part:
+        return True
+    return None
 
 
 def part_of(item: pytest.Item) -> str | None:
@@ -59,7 +104,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     # Like pytest, `abspath` follows no links.
     named = {Path(os.path.abspath(argument.partition("::")[0])) for argument in config.args}
-    unwanted = {"root", "nightly"} - set(re.findall(r"\w+", config.option.markexpr))
+    unwanted = unwanted_markers(config)
     # All tests in tests/e2e need root, so naming that folder, or one in it, asks for the marker `root`.
     folders = [path for path in named if path.is_relative_to(NEEDS_ROOT)]
 

@@ -10,11 +10,13 @@ from tests.e2e.mail_hosts.sites import upgrades
 from tests.e2e.mail_hosts.sites.mx_pair import running_mx_pair
 from tests.e2e.mail_hosts.sites.recipes import PRINTED, RECIPIENTS, RELAYING, set_lines
 from tests.e2e.mail_hosts.sites.site import PARTNER
+from tests.released.releases import has_history
 from tests.support.helpers import SEED
 
 pytestmark = pytest.mark.nightly(part="mail-hosts")
 
-RELEASED = upgrades.released_recipes()
+# An error at import would stop all other tests too. So without the history, there is one case, which fails.
+RELEASED = upgrades.released_recipes() if has_history() else {"no history": None}
 SITES = {"plain": upgrades.PLAIN_SITE, "submission": upgrades.SITE_WITH_SUBMISSION}
 REPORT = PRINTED.replace(" }", ", policy_context=outgoing }")
 
@@ -28,6 +30,7 @@ def mx_pair():
 @pytest.mark.parametrize("site", SITES)
 @pytest.mark.parametrize("recipe", RELEASED)
 def test_upgrading_an_old_postfix_config_does_not_change_mail_handling(mx_pair, recipe, site):
+    assert RELEASED[recipe], "this test needs git and a full clone"
     trial = upgrades.UpgradeTrial(mx_pair, SITES[site], RELEASED[recipe])
     assert not any("outsiders" in each for each in trial.before.findings)
     for step in (*upgrades.STEPS, upgrades.all_steps_in_turn):

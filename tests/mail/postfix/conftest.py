@@ -16,6 +16,11 @@ from raftcluster.mail import postconf
 UNPACKED = Path(sys.prefix, "postfix")
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Keep this folder out of the quick tests, which must pass without Postfix and without apt."""
+    item.add_marker("slow")
+
+
 @pytest.fixture(scope="session")
 def postfix_programs() -> Path:
     """The folder of `postconf`. A missing Postfix is only unpacked, since installing it removes other mail servers."""
