@@ -1,8 +1,16 @@
 """A library of replicated state machines, with a greylist, shared tables and a quarantine for mail servers on top.
 
-    raftcluster.init("/var/lib/raftcluster", cluster="mail", node="mx1.example.org", listen=("0.0.0.0", 9777))
-    with raftcluster.Node.open("/var/lib/raftcluster", product="mail-gateway/4.2") as node:
-        verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+    import tempfile
+    import raftcluster
+
+    with tempfile.TemporaryDirectory() as path:
+        raftcluster.init(path, cluster="mail", node="mx1.example.org", listen="127.0.0.1:9777")
+        with raftcluster.Node.open(path) as node:
+            verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+            print(verdict)
+
+A real node keeps its data directory, and listens on an address that the other hosts can reach. It then needs
+CAP_NET_ADMIN for its firewall rules, unless you pass `firewall=False` to `init`.
 
 Most programs need only these names:
 

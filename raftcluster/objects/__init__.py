@@ -1,5 +1,9 @@
 """Replicated objects: classes whose tables are the same on every node, and whose commands change them everywhere.
 
+    import tempfile
+    import raftcluster
+    from raftcluster.objects import Replicated, Table, command
+
     class Visits(Replicated, name="visits"):
         pages = Table(int)
 
@@ -8,8 +12,10 @@
             self.pages[page] = self.pages.get(page, 0) + 1
             return self.pages[page]
 
-    node = Node.open(directory, machines=[Visits()])
-    Visits(node).count("/")
+    with tempfile.TemporaryDirectory() as path:
+        raftcluster.init(path, cluster="site", node="web1", listen="127.0.0.1:9777", mail=False)
+        with raftcluster.Node.open(path, machines=[Visits()]) as node:
+            print(Visits(node).count("/"))
 
 The package is built on `StateMachine`. To find your way around, follow one call:
 

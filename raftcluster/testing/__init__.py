@@ -1,9 +1,14 @@
 """Test support: real clusters that run inside the test's process.
 
-    with Cluster(3, Limits) as cluster:
-        assert Limits(cluster[0]).take("anna", 60) == 40
+    from raftcluster.objects import Dict
+    from raftcluster.testing import Cluster
+
+    class Quotas(Dict[str, int], name="quotas"): ...
+
+    with Cluster(3, Quotas) as cluster:
+        Quotas(cluster[0])["anna"] = 60
         cluster.kill(0)
-        assert Limits(cluster[1]).sent.get("anna", 0) == 60
+        print(Quotas(cluster[1])["anna"])
 
 The entry point is `cluster.py`. `node.py` provides control over a single node, and `agreement.py` reports how the
 replicas differ at the end of a test. The `raft_cluster` fixture is in `raftcluster.pytest_plugin`.
