@@ -70,8 +70,10 @@ def test_c_and_python_lookups_return_the_same_rows():
         assert seen[0] == seen[1]
 
 
-@pytest.mark.parametrize("finder", both("RowFinder"))
-def test_read_error_is_raised_as_the_configured_exception_type(finder):
+@pytest.mark.parametrize("version", [0, 1], ids=["c", "python"])
+def test_read_error_is_raised_as_the_configured_exception_type(version):
+    finder = both("RowFinder")[version]
+
     def read(*_):
         raise OSError("damaged")
 
