@@ -154,7 +154,7 @@ def _apply_tombstone(data: bytes) -> None:
 def _show_progress(report: Mapping[str, Any]) -> None:
     signed = len(report["signed"])
     recorded = len(report["recorded"])
-    progress(f"signed by {signed} of {report['needed']} required; recorded on {recorded} nodes")
+    progress(f"in progress: so far signed by {signed} of {report['needed']} required; recorded on {recorded} nodes")
 
 
 def _wait_for_removal() -> None:

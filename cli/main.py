@@ -75,6 +75,16 @@ class _Main(Commands):
         ctx.meta[_OWNS_PROCESS] = args == sys.argv[1:]
         return super().parse_args(ctx, args)
 
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the subcommand. If it was given the top-level option for the directory, say where that belongs."""
+        try:
+            return super().invoke(ctx)
+        except click.NoSuchOption as error:
+            if error.option_name in ("-C", "--dir"):
+                usage = f"{ctx.command_path} {error.option_name} DIR {ctx.invoked_subcommand} ..."
+                raise click.UsageError(f"{error.message}\nPut it before the command: {usage}", error.ctx) from None
+            raise
+
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in the order of --help-all."""
         return list(self.commands)

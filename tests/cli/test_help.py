@@ -81,6 +81,23 @@ def test_unknown_command_error_suggests_the_intended_command(guess: str, advice:
         assert_exists(usage)
 
 
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("members -C mx1", "-C DIR members ..."),
+        ("members remove mx2 -Cmx1", "-C DIR members ..."),
+        ("status --dir=mx1", "--dir DIR status ..."),
+        ("status --nothing", ""),
+    ],
+)
+def test_directory_option_after_the_command_is_answered_with_its_place(words: str, advice: str) -> None:
+    done = invoke(*words.split())
+    assert done.exit_code == 2
+    assert "No such option" in done.output
+    assert ("before the command" in done.output) == bool(advice)
+    assert advice in done.output
+
+
 def test_completion_offers_all_commands() -> None:
     shell = ShellComplete(main, {}, "raftcluster", "_RAFTCLUSTER_COMPLETE")
     assert [each.value for each in shell.get_completions([], "")] == NAMES
