@@ -1,12 +1,7 @@
-"""Measures greylist writes on three local nodes, in about a minute.
-
-It compares single checks, concurrent checks and lists, both on a node and from a worker process.
-"""
+"""The measurement of a plain `python -m benchmarks`: greylist writes on three local nodes, with only the library."""
 
 from __future__ import annotations
 
-import argparse
-import math
 import os
 import platform
 import signal
@@ -29,7 +24,6 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal.system import volumes
 from raftcluster.internal.version import VERSION
 
-SECONDS: Final = 7.0
 WARM_UP_SHARE: Final = 1 / 7
 """Each row begins with load that is not measured, for this share of its measured time."""
 WAYS: Final = (
@@ -80,28 +74,6 @@ class Tally:
         """Return the rate, the median and the p99."""
         latencies = (quantile(self.microseconds, share) for share in (0.5, 0.99))
         return [f"{self.outcomes['written'] / self.seconds:,.0f}", *(f"{ms:,.1f} ms" for ms in latencies)]
-
-
-def _seconds(text: str) -> float:
-    try:
-        if 0 < float(text) < math.inf:
-            return float(text)
-    except ValueError:
-        pass
-    raise argparse.ArgumentTypeError("must be a positive number")
-
-
-def build_parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks",
-        description=__doc__,
-        epilog="Other arguments select the comparisons with other systems. `./run bench --help` lists them.",
-        allow_abbrev=False,
-    )
-    add = parser.add_argument
-    add("--directory", type=Path, default=".", help="for temporary data: it chooses the disk (default: %(default)s)")
-    add("--seconds", type=_seconds, default=SECONDS, help="for each row of the table (default: %(default)g)")
-    return parser
 
 
 @contextmanager

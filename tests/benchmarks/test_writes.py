@@ -17,6 +17,7 @@ import pytest
 
 import raftcluster
 from benchmarks import writes
+from benchmarks.__main__ import build_parser
 from benchmarks.support.paths import ROOT
 from tests.support.helpers import NEVER_SECONDS, eventually
 
@@ -92,9 +93,20 @@ def test_installed_library_is_preferred_to_the_sources_in_the_download(download)
     (download / "raftcluster").mkdir()
     (download / "raftcluster/__init__.py").write_text("raise SystemExit('the sources were imported')")
     (download.parent / "raftcluster").symlink_to(Path(raftcluster.__file__).parent)
-    code, output, errors = run(download, "--help")
-    assert code == 0, errors
-    assert "--directory" in output
+    _, _, errors = run(download, "--directory", "benchmarks/README.md")
+    assert errors.startswith("The benchmark failed")
+
+
+@pytest.mark.slow
+def test_suite_prefers_the_checkout_to_an_installed_package_named_tests(tmp_path):
+    # Some distributions install their own tests under this name.
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests/__init__.py").touch()
+    command = [sys.executable, "-m", "benchmarks", "--from", "benchmarks/samples.json", "--directory", tmp_path]
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=240)
+    assert done.returncode == 0, done.stderr
+    assert "`serve`" in done.stdout
 
 
 @pytest.mark.slow
@@ -116,7 +128,7 @@ def test_file_in_place_of_the_directory_is_an_error(download):
 @pytest.mark.parametrize("seconds", ["0", "-1", "nan", "inf", "soon"])
 def test_seconds_must_be_a_positive_number(seconds, capsys):
     with pytest.raises(SystemExit, match="2"):
-        writes.build_parser().parse_args([f"--seconds={seconds}"])
+        build_parser().parse_args([f"--seconds={seconds}"])
     assert "must be a positive number" in capsys.readouterr().err
 
 
