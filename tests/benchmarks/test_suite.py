@@ -57,6 +57,8 @@ def test_every_case_is_ours_or_a_rival():
         ("postgrey", [TIMEOUTS, TIMEOUTS], False),
         ("postgrey", [GOOD, FAILED], False),
         ("postgrey", [FAILED, FAILED], True),
+        ("postgrey-slow-300", [Sample(seconds=0.3)], False),
+        ("serve-slow-300", [Sample(seconds=0.3)], True),
     ],
 )
 def test_our_failures_and_unmeasured_rivals_fail_the_run(name, samples, fails):
