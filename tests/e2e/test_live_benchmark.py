@@ -111,8 +111,8 @@ def exported(node: Client) -> list[str]:
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[Start]:
-    def start(*addresses: str, seconds: int = 1) -> Bench:
-        options = ["--seconds", str(seconds), "--connections", "6", "--policy", *addresses]
+    def start(*addresses: str, seconds: int = 1, connections: int = 6) -> Bench:
+        options = ["--seconds", str(seconds), "--connections", str(connections), "--policy", *addresses]
         run = Bench("bench", [str(ROOT / "run"), "bench", *options], tmp_path / "bench.log", pipes=True)
         runs.callback(run.kill)
         return run
@@ -226,6 +226,20 @@ def test_benchmark_can_run_against_postgrey(bench: Start) -> None:
             server.kill()
             assert run.finish() == 1
             assert "Failed checks got no answer" in run.output
+        finally:
+            postgrey.stop()
+
+
+def test_load_begins_when_a_slow_postgrey_has_accepted_all_connections(bench: Start) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        postgrey = Postgrey(Path(directory), sync_delay_ms=2)
+        try:
+            postgrey.start()
+            run = bench(postgrey.address, connections=300)
+            run.wait_for("warm-up")
+            _, waiting, *_ = subprocess.check_output(["ss", "-Hltn", "src", postgrey.address], text=True).split()
+            assert waiting == "0"
+            assert run.finish() == 0
         finally:
             postgrey.stop()
 

@@ -62,7 +62,7 @@ func loop(caller int, c checker, next arrivals, mail *stream.Stream, tally *stre
 
 // checkOnce returns when every caller has made one check, and so the server has accepted all connections.
 // postgrey accepts only one in each turn of its loop, in which it also serves all the others. Under load, the last of
-// 300 would wait in the listen queue until its check timed out. A failure here is ignored, like one in the warm-up.
+// 300 would wait in the listen queue until its check timed out. A failure here is treated like one in the warm-up.
 func checkOnce(checkers []checker, mail *stream.Stream) {
 	var running sync.WaitGroup
 	for _, c := range checkers {
@@ -130,6 +130,8 @@ func main() {
 	if *isLive {
 		run := newLiveRun(o.endpoints, checkers, mail)
 		sleep, finish = run.sleep, run.report
+		checkOnce(checkers, mail)
+		mail.Retire() // The wait may have outlasted the greylist's delay.
 	} else if *rate == 0 {
 		checkOnce(checkers, mail)
 	}
