@@ -218,4 +218,5 @@ def known_hosts() -> list[str]:
     They come from the user's and the system's known_hosts files, and from /etc/hosts. Hashed names are skipped, as are
     files that are too large or unreadable.
     """
-    return host_names([KNOWN_HOSTS.expanduser(), Path("/etc/ssh/ssh_known_hosts"), Path("/etc/hosts")])
+    own = Path(os.path.expanduser(KNOWN_HOSTS))  # `Path.expanduser` would raise for a user without a home.
+    return host_names([own, Path("/etc/ssh/ssh_known_hosts"), Path("/etc/hosts")])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import getpass
 import json
 import re
 from collections.abc import Iterator
@@ -158,8 +157,11 @@ def test_certs_rotate_succeeds_on_a_follower(cluster: CommandLineCluster) -> Non
         eventually(lambda: client(directory).certs.show()["generation"] == number)  # noqa: B023 - called at once
 
 
-def test_admin_commands_appear_in_the_audit_log_of_every_node(cluster: CommandLineCluster) -> None:
-    here, user = cluster.follower(), getpass.getuser()
+def test_admin_commands_appear_in_the_audit_log_of_every_node(
+    cluster: CommandLineCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here, user = cluster.follower(), "anna"
+    monkeypatch.setenv("LOGNAME", user)
     because = ("--reason", "audited")
     cli(here, "config", "set", "audited/key", "a-value", *because)
     token = cli(here, "invite", "mx9.example.org", *because).stdout.split(".")[1]

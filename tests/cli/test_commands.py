@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import getpass
 import io
 import json
 import os
@@ -408,7 +407,10 @@ def test_invite_warns_if_a_hostname_resolves_to_too_many_addresses(
     assert "not admitted: any further addresses of mx2" in run("invite", "mx2").stderr
 
 
-def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, initialized_node: LocalNode) -> None:
+def test_audit_log_combines_config_greylist_and_membership_changes(
+    run: Run, initialized_node: LocalNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LOGNAME", "anna")
     assert run("audit").stdout.splitlines()[0].split() == list(AUDIT_COLUMNS)
     done = [
         run("config", "set", "a/b", "1", "--reason", "first"),
@@ -427,7 +429,7 @@ def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, ini
     assert reported["third"] == ("cluster", "invite", "mx2")
     assert reported["fifth"] == ("lists", "added", "allow")
     assert reported["sixth"] == ("records", "forgotten", "client")
-    assert {each["author"] for each in rows if each["reason"]} == {getpass.getuser()}
+    assert {each["author"] for each in rows if each["reason"]} == {"anna"}
     assert len(value(run("audit", "--limit", "2", "--json"))) == 2
     assert run("audit", "--limit", "0").exit_code == 2
     long = run("invite", "mx3", "--reason", "x" * 1025)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import subprocess
 import time
 from itertools import pairwise
@@ -22,6 +23,7 @@ from raftcluster.hosts.remote.facts import SCRIPT, Python, enrolled_realm, parse
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, failure_of
+from raftcluster.hosts.search import known_hosts
 from tests.support.helpers import free_ports
 from tests.support.shells import ScriptedShell
 
@@ -36,6 +38,15 @@ def test_ssh_runs_without_prompts_and_refuses_unknown_hosts() -> None:
     assert words[words.index("-l") + 1] == "admin"
     assert words[words.index("-p") + 1] == "2222"
     assert words[-3:-1] == ["--", "mx2"], "a host's name is never an option"
+
+
+def test_user_without_a_home_gets_host_names_and_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+    # A container can run with a user id that has no account. ssh then refuses to start, even with -G.
+    monkeypatch.delenv("HOME", raising=False)
+    monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)
+    monkeypatch.setattr(Ssh, "_settings", lambda ssh: [])
+    assert "localhost" in known_hosts()
+    assert "ssh-copy-id" in Ssh("mx2", Login()).remedy(Failure.ACCOUNT)
 
 
 @pytest.mark.parametrize(

@@ -229,7 +229,7 @@ class Ssh:
         """Return advice on how to fix or diagnose `failure`, usually with a command."""
         login = self.login
         route = self.route()
-        file = str(route.known_hosts.expanduser())
+        file = os.path.expanduser(route.known_hosts)  # `Path.expanduser` would raise for a user without a home.
         options = ["-p", str(route.port)] if route.port != PORT else []
         destination = f"{login.user}@{self.host}" if login.user else self.host
         match failure:
