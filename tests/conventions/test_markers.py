@@ -72,6 +72,8 @@ def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None
         ("-m nightly", {"costly", "soak"}),
         ("-m root", {"root"}),
         ("tests/e2e", {"root"}),
+        ("tests tests/e2e", {"plain", "slow", "root"}),
+        ("tests tests/e2e/test_d.py", {"plain", "slow", "both"}),
         ("tests/e2e -m nightly", {"both"}),
         ("tests/node tests/e2e/test_d.py::test_both", {"plain", "slow", "both"}),
         ("--part library", {"costly"}),

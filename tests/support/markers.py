@@ -45,6 +45,11 @@ def is_plain(config: pytest.Config) -> bool:
     return config.args_source is pytest.Config.ArgsSource.TESTPATHS and not selects
 
 
+def named_paths(config: pytest.Config) -> set[Path]:
+    """Return the files and folders on the command line. Like pytest, this follows no links."""
+    return {Path(os.path.abspath(argument.partition("::")[0])) for argument in config.args}
+
+
 def unwanted_markers(config: pytest.Config) -> set[str]:
     """Return the markers whose tests are left out, unless their file or their part is named."""
     if is_plain(config):
@@ -78,10 +83,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import tests/e2e only to deselect all of it. pytest does not ask about the paths that were named."""
-    if collection_path == NEEDS_ROOT and "root" in unwanted_markers(config) and not config.option.part:
-        return True
-    return None
+    """Do not import tests/e2e only to deselect all of it."""
+    if collection_path != NEEDS_ROOT or config.option.part or "root" not in unwanted_markers(config):
+        return None
+    # pytest drops an argument that lies within another, so it asks about this folder even in `pytest tests tests/e2e`.
+    return None if any(path.is_relative_to(NEEDS_ROOT) for path in named_paths(config)) else True
 
 
 def part_of(item: pytest.Item) -> str | None:
@@ -102,8 +108,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    # Like pytest, `abspath` follows no links.
-    named = {Path(os.path.abspath(argument.partition("::")[0])) for argument in config.args}
+    named = named_paths(config)
     unwanted = unwanted_markers(config)
     # All tests in tests/e2e need root, so naming that folder, or one in it, asks for the marker `root`.
     folders = [path for path in named if path.is_relative_to(NEEDS_ROOT)]
