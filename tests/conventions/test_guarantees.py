@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import math
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -10,7 +11,9 @@ from functools import cache
 import pytest
 
 from tests.chaos.faults import KINDS
+from tests.simulation.__main__ import CI_SEEDS
 from tests.simulation.profiles import PROFILES
+from tests.simulation.samples import EACH_NIGHT, EACH_RELEASE
 from tests.simulation.simulation import LIGHT
 from tests.support import checkout
 
@@ -77,6 +80,27 @@ def test_documented_guarantees_refer_to_existing_tests() -> None:
     found = commands(PROOFS.read_text())
     assert len(found) > 60
     assert [what for command in found for what in made_up(command)] == []
+
+
+def test_published_samples_are_those_that_are_taken() -> None:
+    published = {}
+    for line in re.findall(r"^\|.*seeds of .*", PROOFS.read_text(), re.MULTILINE):
+        _, title, *sizes, _ = line.split("|")
+        profiles = PROFILES if "each full profile" in title else re.findall(r"`(\w+)`", title)
+        published |= dict.fromkeys(profiles, tuple(int(size.replace(",", "").strip() or 0) for size in sizes))
+    assert published == {
+        profile: (math.ceil(CI_SEEDS / len(group)), EACH_NIGHT[profile], EACH_RELEASE.get(profile, 0))
+        for group in (PROFILES, LIGHT)
+        for profile in group
+    }
+
+
+def test_each_count_in_a_command_is_that_of_a_nightly_test() -> None:
+    nightly = {"chaos": "tests/chaos/test_runs.py", "simulate": "tests/simulation/test_fresh_seeds.py"}
+    counted = re.findall(r"`\./run (chaos|simulate) [^`]*?(--\w+) ([\d:]+)", PROOFS.read_text())
+    assert counted
+    for verb, option, count in counted:
+        assert re.search(rf'"{option}", {count}\b', (checkout.ROOT / nightly[verb]).read_text()), (verb, option, count)
 
 
 def test_every_documented_guarantee_has_a_section_listing_its_tests() -> None:

@@ -1,21 +1,20 @@
 """Run pytest for each part of the nightly tests, and keep the results in tests/nightly/results.json.
 
-Each part gets a fresh seed, unless SEED is set. Without arguments, the parts that have passed at this commit within the
-last 12 hours are left out, so the same command resumes a run that was stopped.
+A part that has failed keeps its seed until it passes with it. Any other part gets a fresh seed. SEED overrides both.
+Without arguments, the parts that have passed on this product within the last 12 hours are left out, so the same command
+resumes a run that was stopped.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import random
 import sys
-import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from tests.nightly import results
-from tests.nightly.evidence_run import run_for_evidence
+from tests.nightly.evidence_run import next_seed, run_check
 from tests.nightly.results import Result
 from tests.support.checkout import ROOT
 from tests.support.nightly_parts import PARTS, SAMPLE_SIZES
@@ -24,30 +23,29 @@ ONE_NIGHT = timedelta(hours=12)
 
 
 def remaining(root: Path, now: datetime) -> list[str]:
-    """Return the parts that have not passed tonight."""
+    """Return the parts that have not passed on this product tonight."""
     commit = results.tested_commit(root)
-    done = {
-        part
-        for part, result in results.load(root).items()
-        if result.passed and result.commit == commit and now - datetime.fromisoformat(result.began) < ONE_NIGHT
-    }
+
+    def is_done(result: Result) -> bool:
+        if now - datetime.fromisoformat(result.began) >= ONE_NIGHT:
+            return False
+        if commit == results.NO_COMMIT or commit.endswith(results.MODIFIED):  # Git cannot compare such a product.
+            return result.passed and result.commit == commit
+        return not results.objection(root, result)
+
+    done = {part for part, result in results.load(root).items() if is_done(result)}
     return [part for part in PARTS if part not in done]
 
 
 def run_part(root: Path, part: str) -> Result:
-    """Run the tests of one part, and save the result. An interrupted part keeps its former result."""
-    seed = int(os.environ.get("SEED") or random.randrange(1, 10**9))
-    variables = {**SAMPLE_SIZES, "SEED": str(seed)}
+    """Run the tests of one part, and save the result."""
+    seed = int(os.environ.get("SEED") or next_seed(root, part))
+    variables = dict(SAMPLE_SIZES)
     if not PARTS[part].needs_disk and "FAST_TMPDIR" in os.environ:
         variables["TMPDIR"] = os.environ["FAST_TMPDIR"]
     print(f"=== SEED={seed} ./run nightly {part}", flush=True)
-    commit = results.tested_commit(root)
-    began, clock = datetime.now(UTC).isoformat(timespec="seconds"), time.monotonic()
     command = ["./run", "test", "--part", part, "--durations=10", *PARTS[part].options.split()]
-    code = run_for_evidence(root, command, **variables)
-    result = Result(code == 0, commit, seed, began, round(time.monotonic() - clock))
-    results.save(root, part, result)
-    return result
+    return run_check(root, part, seed, command, **variables)
 
 
 def main() -> int:

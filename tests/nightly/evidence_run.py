@@ -1,13 +1,19 @@
-"""Runs a command whose outcome counts as evidence for a release."""
+"""Runs a command whose outcome counts as evidence for a release, and keeps that outcome."""
 
 from __future__ import annotations
 
 import os
+import random
 import subprocess
+import time
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 
-OVERRIDES = ("COMMIT", "PYTEST_ADDOPTS", "RAFTCLUSTER_PACKAGE")
+from tests.nightly import results
+from tests.nightly.results import Result
+
+OVERRIDES = ("COMMIT", "PYTEST_ADDOPTS", "RAFTCLUSTER_EXTENSION", "RAFTCLUSTER_PACKAGE")
 """Environment variables that would have another product tested, or only some of the tests run."""
 
 
@@ -19,3 +25,19 @@ def run_for_evidence(root: Path, command: Sequence[str], **variables: str) -> in
         return process.wait()
     finally:
         process.wait()  # Ctrl-C reaches pytest too, which then removes its nodes and mounts.
+
+
+def next_seed(root: Path, check: str) -> int:
+    """Return the seed with which this check has failed, or else a fresh one."""
+    latest = results.load(root).get(check)
+    return latest.seed if latest and not latest.passed else random.randrange(1, 10**9)
+
+
+def run_check(root: Path, check: str, seed: int, command: Sequence[str], **variables: str) -> Result:
+    """Run the command of a check with this seed, and save the result. An interrupted check keeps its former result."""
+    commit = results.tested_commit(root)
+    began, clock = datetime.now(UTC).isoformat(timespec="seconds"), time.monotonic()
+    code = run_for_evidence(root, command, SEED=str(seed), **variables)
+    result = Result(code == 0, commit, seed, began, round(time.monotonic() - clock))
+    results.save(root, check, result)
+    return result

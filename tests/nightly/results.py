@@ -1,8 +1,9 @@
-"""The latest result of each nightly part. The nightly run writes it, and a release reads it."""
+"""The latest result of each check that a release needs: the nightly parts, CI, and the simulator's large samples."""
 
 from __future__ import annotations
 
 import json
+import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,11 @@ from tests.support.checkout import git
 FILE = Path("tests/nightly/results.json")
 MODIFIED = "-dirty"
 """The suffix of a commit that was tested with uncommitted changes."""
+NO_COMMIT = "unknown"
+"""The commit of a copy without git."""
+VERSION_FILE = Path("raftcluster/internal/version.py")
+NOT_THE_PRODUCT = ("tests", "docs", "*.md", "mkdocs.yml", VERSION_FILE)
+"""Changes to these paths leave a result valid. Every other file counts, so that a new kind of file is covered too."""
 
 
 class Result(NamedTuple):
@@ -27,7 +33,7 @@ class Result(NamedTuple):
 
 
 def load(root: Path) -> dict[str, Result]:
-    """Return the results in this checkout, by part."""
+    """Return the results in this checkout, by check."""
     try:
         return {part: Result(**fields) for part, fields in json.loads((root / FILE).read_bytes()).items()}
     except FileNotFoundError:
@@ -36,9 +42,17 @@ def load(root: Path) -> dict[str, Result]:
         raise SystemExit(f"{FILE} cannot be read: {error}. Restore it with git, or delete it.") from None
 
 
-def save(root: Path, part: str, result: Result) -> None:
-    """Replace one part's result. Each has a line of its own, so that a diff shows which parts have run."""
-    results = load(root) | {part: result}
+def save(root: Path, check: str, result: Result) -> None:
+    """Replace one check's result, unless that would hide a failure.
+
+    Only the same seed, at a commit, can show that a failure is fixed.
+    """
+    results = load(root)
+    former = results.get(check)
+    if former and not former.passed and (result.seed != former.seed or result.commit.endswith(MODIFIED)):
+        return
+    results[check] = result
+    # Each result has a line of its own, so that a diff shows which checks have run.
     lines = [f'  "{name}": {json.dumps(each._asdict())}' for name, each in sorted(results.items())]
     written = (root / FILE).with_suffix(".new")
     written.write_text("{\n" + ",\n".join(lines) + "\n}\n")
@@ -48,7 +62,37 @@ def save(root: Path, part: str, result: Result) -> None:
 def tested_commit(root: Path) -> str:
     """Return the commit that a run would test now. Changing or committing the results does not change it."""
     if not (root / ".git").exists():
-        return "unknown"
+        return NO_COMMIT
     others = ["--", ".", f":!{FILE}"]
     commit = git(root, "log", "-1", "--format=%H", *others)[:12]
     return commit + MODIFIED if git(root, "status", "--porcelain", *others) else commit
+
+
+def objection(root: Path, result: Result | None) -> str:
+    """Return why this result does not show that the product at HEAD passes its check, or "" if it does."""
+    if result is None:
+        return "has never run"
+    if not result.passed:
+        return str(result)
+    if result.commit.endswith(MODIFIED):
+        return "ran with uncommitted changes"
+    excluded = [f":!{path}" for path in NOT_THE_PRODUCT]
+    try:
+        changed = git(root, "diff", "--name-only", result.commit, "HEAD", "--", ".", *excluded).splitlines()
+    except subprocess.CalledProcessError:
+        return f"ran at {result.commit}, which is not in this clone"
+    if git(
+        root,
+        "diff",
+        "--no-ext-diff",
+        "--ignore-matching-lines=^VERSION = ",
+        result.commit,
+        "HEAD",
+        "--",
+        str(VERSION_FILE),
+    ):
+        changed.append(str(VERSION_FILE))
+    if changed:
+        others = f" and {len(changed) - 1} more" if changed[1:] else ""
+        return f"ran at {result.commit}, before a change of {changed[0]}{others}"
+    return ""

@@ -7,31 +7,21 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation import clones, rollbacks
-from tests.simulation.profiles import PROFILES
-from tests.simulation.simulation import LIGHT
+from tests.simulation.samples import EACH_NIGHT
 from tests.simulation.targets import WITHIN_SECONDS, follower_deposes_leader, seconds_to_step_down
 from tests.support.helpers import SEED
 from tests.support.modules import run_module
 
 pytestmark = pytest.mark.nightly(part="simulation")
 
-RUNS = {
-    **dict.fromkeys(PROFILES, 20),
-    **dict.fromkeys(LIGHT, 100),
-    # These runs are cheap, and some of their failures show in only one of several thousand.
-    **dict.fromkeys(rollbacks.PROFILES, 600),
-    **dict.fromkeys(clones.PROFILES, 200),
-}
-"""The number of seeds for each profile."""
 TARGET_SEEDS = range(SEED, SEED + 40)
 """A sample of what `--targets` measures on fixed seeds."""
 REPEAT_TARGETS = f"To repeat it: SEED={SEED} ./run test tests/simulation/test_fresh_seeds.py -k target"
 
 
-@pytest.mark.parametrize("profile", RUNS)
+@pytest.mark.parametrize("profile", EACH_NIGHT)
 def test_profile_violates_no_invariant(profile):
-    run_module("tests.simulation", "--profile", profile, "--seeds", f"{SEED}:{SEED + RUNS[profile]}")
+    run_module("tests.simulation", "--profile", profile, "--seeds", f"{SEED}:{SEED + EACH_NIGHT[profile]}")
 
 
 def test_leader_meets_the_target_of_never_being_deposed_by_an_isolated_node():

@@ -1,0 +1,18 @@
+"""How many seeds of each profile are run, and when. tests/GUARANTEES.md publishes these numbers."""
+
+from __future__ import annotations
+
+from tests.simulation import clones, rollbacks
+from tests.simulation.profiles import PROFILES
+from tests.simulation.simulation import LIGHT
+
+EACH_NIGHT = {
+    **dict.fromkeys(PROFILES, 20),
+    **dict.fromkeys(LIGHT, 100),
+    # These runs are cheap, and some of their failures show in only one of several thousand.
+    **dict.fromkeys(rollbacks.PROFILES, 600),
+    **dict.fromkeys(clones.PROFILES, 200),
+}
+
+EACH_RELEASE = {**dict.fromkeys(rollbacks.PROFILES, 20_000), **dict.fromkeys(clones.PROFILES, 5_000)}
+"""A night finds a failure of one seed in 3,000 with a chance of 18 %, and 20,000 seeds find it almost certainly."""
