@@ -1,4 +1,4 @@
-"""Run the tests for the files which differ from a commit: `./run check [COMMIT]`."""
+"""Run the quick tier, the contracts, and the tests of the packages that differ from a commit."""
 
 import argparse
 import subprocess
@@ -25,17 +25,16 @@ def main():
     changed = listed_by_git("diff", "--name-only", "--merge-base", commit, "--")
     changed += listed_by_git("ls-files", "--others", "--exclude-standard")
     files = [file for file in ROOT.glob("tests/**/test_*.py") if not file.is_relative_to(ROOT / "tests/e2e")]
-    chosen = tests_of(changed, {file.relative_to(ROOT): file.read_text() for file in files})
-    print(f"Files that differ from {commit}: {len(changed)}. Test files for them: {len(chosen)} of {len(files)}.")
-    if not chosen:
-        print("No test was run. Try `./run check COMMIT` to compare with an earlier commit, or `./run test`.")
-        return
-    print(*chosen, sep="\n", flush=True)
-    # The selection has imported the library. That is a plugin of pytest, which must be the first to import it.
-    options = ["--quiet", f"--numprocesses={min(len(chosen), 4)}", "--dist=worksteal", "-m", "not nightly and not root"]
-    code = subprocess.run([sys.executable, "-m", "pytest", *options, *chosen], cwd=ROOT).returncode
+    chosen = tests_of(changed, [file.relative_to(ROOT) for file in files])
+    print(
+        f"Files that differ from {commit}: {len(changed)}. Files whose slow tests follow the quick tier: {len(chosen)}."
+    )
+    for arguments in ([], ["-n", "4", "--dist=worksteal", "-m", "slow and not nightly and not root", *chosen]):
+        sys.stdout.flush()
+        code = subprocess.run(["./run", "test", *arguments], cwd=ROOT).returncode
+        if code not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
+            sys.exit(code)
     print("Tests marked nightly or root were left out. `./run test FILE` runs all tests of a file.")
-    sys.exit(0 if code == pytest.ExitCode.NO_TESTS_COLLECTED else code)
 
 
 if __name__ == "__main__":
