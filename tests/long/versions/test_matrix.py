@@ -23,7 +23,9 @@ def test_libraries_work_at_each_end_of_their_ranges(end):
 
 @pytest.mark.parametrize("version", PYTHONS)
 def test_replicated_objects_work_on_each_python(version):
-    run_module("tests.long.versions", version, *OBJECT_TESTS, "-m", "not slow and not nightly", SEED=SEED)
+    # The newest Python is the most likely to differ, so it gets all the tests. The others get the quick ones.
+    markers = "nightly or not nightly" if version == PYTHONS[-1] else "not slow and not nightly"
+    run_module("tests.long.versions", version, *OBJECT_TESTS, "-m", markers, SEED=SEED)
 
 
 def test_greylist_works_without_the_c_extension():
