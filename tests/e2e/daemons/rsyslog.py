@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import socket
 from pathlib import Path
 from types import TracebackType
@@ -55,6 +56,9 @@ class Rsyslog:
         server.private_key_pem.write_to_path(folder / "server.key")
         self._configuration = folder / "rsyslog.conf"
         self._configuration.write_text(CONFIGURATION.format(folder=folder, udp=udp, tcp=tcp, tls=tls))
+        # On Ubuntu, an AppArmor profile denies this folder to /usr/sbin/rsyslogd, even in a privileged container, as on
+        # GitHub's runners. A profile belongs to a path, so a copy of the program has none.
+        self._program = shutil.copy(shutil.which("rsyslogd") or "/usr/sbin/rsyslogd", folder / "rsyslogd")
         self._child: Child | None = None
 
     def target(self, kind: str) -> str:
@@ -62,7 +66,7 @@ class Rsyslog:
         return f"{kind}://{'localhost' if kind == 'tls' else '127.0.0.1'}:{self.ports[kind]}"
 
     def start(self) -> None:
-        words = ["rsyslogd", "-n", "-f", str(self._configuration), "-i", "NONE"]
+        words = [str(self._program), "-n", "-f", str(self._configuration), "-i", "NONE"]
         self._child = Child("rsyslogd", words, self.folder / "rsyslogd.log")
         eventually(self._listens, SECONDS, f"rsyslogd listens: {self._child.tail()}")
 
