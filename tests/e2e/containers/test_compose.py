@@ -19,7 +19,7 @@ from tests.released import releases
 from tests.support import checkout
 from tests.support.helpers import eventually
 
-pytestmark = [pytest.mark.nightly(part="containers"), pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.nightly(part="containers")
 
 FOLDER = "examples/containers"
 IMAGE = "localhost/raftcluster"

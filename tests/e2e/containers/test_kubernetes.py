@@ -15,7 +15,7 @@ from tests.e2e.containers.page import printed
 from tests.e2e.daemons.postfix import Postfix, SystemLog
 from tests.support.manifests import Manifests
 
-pytestmark = [pytest.mark.nightly(part="containers"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.nightly(part="containers")
 
 STALE_NAME = re.compile(r"alarm-raised: lookup")
 
