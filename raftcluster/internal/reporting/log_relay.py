@@ -62,7 +62,7 @@ def _arguments_of_factory(fields: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _handle(relayed: logging.LogRecord) -> None:
-    """Make the record anew with the application's factory, which may be slow or fail like a handler, and handle it."""
+    """Make the record again with the application's factory, which may be slow or fail like a handler, and handle it."""
     logger = logging.getLogger(relayed.name)
     record = logging.getLogRecordFactory()(*_arguments_of_factory(vars(relayed)))
     # The child knows where and when the record was made. What the factory adds or redacts stays.
