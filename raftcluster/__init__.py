@@ -49,7 +49,7 @@ Host discovery:
     discover browse known_hosts examine Wanted Candidate Survey Checked
 Errors of calls:
     Rejected TryAgain Unavailable NotRunning InProgress OutcomeUnknown
-    RevisionMismatch LeaseHeld LeaseLost UnknownMessage
+    RevisionMismatch LeaseHeld LeaseLost UnknownMessage AlreadyDelivered Claimed DeliveryFailed Tampered
 Errors of hosts and storage:
     Refusal AddressInUse MissingPrivilege LinkRefused OtherCluster Removed Excluded
     Damaged DataVersion StorageRefusal StorageFailed StorageFull BackupDamaged BackupForeign BackupIncomplete
@@ -163,6 +163,8 @@ if typing.TYPE_CHECKING:
     from raftcluster.leases.machine import LeaseHeld as LeaseHeld, LeaseLost as LeaseLost
     from raftcluster.notifications.machine import Notification as Notification
     from raftcluster.mail.quarantine.envelope import Envelope as Envelope
+    from raftcluster.mail.quarantine.machine import AlreadyDelivered as AlreadyDelivered, Claimed as Claimed
+    from raftcluster.mail.quarantine.machine import DeliveryFailed as DeliveryFailed, Tampered as Tampered
     from raftcluster.mail.quarantine.machine import UnknownMessage as UnknownMessage
     from raftcluster.membership.changes.address_change import readdress as readdress
     from raftcluster.membership.joining.join import import_bundle as import_bundle, write_bundle as write_bundle
@@ -232,7 +234,7 @@ _LAZY_EXPORTS: typing.Final = {
     "raftcluster.mail.quarantine.api": "Quarantine",
     "raftcluster.mail.quarantine.delivery": "SmtpDelivery",
     "raftcluster.mail.quarantine.envelope": "Envelope",
-    "raftcluster.mail.quarantine.machine": "UnknownMessage",
+    "raftcluster.mail.quarantine.machine": "AlreadyDelivered Claimed DeliveryFailed Tampered UnknownMessage",
     "raftcluster.membership.changes.address_change": "readdress",
     "raftcluster.membership.joining.join": "import_bundle write_bundle",
     "raftcluster.mail.maillog.cluster_logs": "read_logs",

@@ -148,7 +148,7 @@ AREAS = (
         title="Quarantine",
         purpose="Use these names to hold, find and release mail.",
         guide="[the guide to the quarantine](../../mail/quarantine.md)",
-        names="Quarantine Envelope SmtpDelivery UnknownMessage",
+        names="Quarantine Envelope SmtpDelivery UnknownMessage AlreadyDelivered Claimed DeliveryFailed Tampered",
     ),
     Area(
         page="postfix",
