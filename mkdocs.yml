@@ -77,6 +77,7 @@ nav:
       - mail/quarantine.md
       - mail/held-mail.md
       - mail/help-desk.md
+      - mail/digest.md
       - mail/mail-log.md
   - Cluster:
       - cluster/sizing.md
