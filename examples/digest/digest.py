@@ -15,7 +15,7 @@ import sys
 import time
 import tomllib
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from email.message import EmailMessage
@@ -35,21 +35,30 @@ from raftcluster import AlreadyDelivered, Claimed, LeaseHeld, OutcomeUnknown, Ra
 from raftcluster.types import FoundMessageDict
 
 PROGRESS_KEY: Final = "digest/progress"
+LEASE: Final = "digest"
 LEASE_SECONDS: Final = 30
 SMTP_SECONDS: Final = 10
-"""The timeout of each SMTP command. It is shorter than the lease, so a host that is cut off stops in time."""
 MIN_SECRET_BYTES: Final = 32
 LISTED_IN_MAIL: Final = 50
 LISTED_ON_PAGE: Final = 200
 TEXT_CHARACTERS: Final = 100
-PLAIN_ADDRESS: Final = re.compile(r"[\w.&'+=/-]+@[\w.-]+")
+ATOM: Final = r"[\w&'+=/-]+"
+DOMAIN: Final = r"[\w-]+(?:\.[\w-]+)*"
+PLAIN_ADDRESS: Final = re.compile(rf"(?=[^@]{{1,64}}@){ATOM}(?:\.{ATOM})*@{DOMAIN}")
 """Senders choose the recipient. With quotes, `%` or `!` in it, Postfix could route the digest to somebody else."""
+UNFINISHED: Final = "the round is not finished, and the next run on any host continues it"
 PAGE_HEADERS: Final = {
-    "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'",
+    "Content-Security-Policy": (
+        "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'"
+    ),
     # The address of the page is its password, so it must get into no cache and no other site's log.
     "Cache-Control": "no-store",
     "Referrer-Policy": "no-referrer",
 }
+
+Address = Annotated[str, msgspec.Meta(pattern=rf"^{PLAIN_ADDRESS.pattern}\Z")]
+Domain = Annotated[str, msgspec.Meta(pattern=rf"^{DOMAIN}\Z")]
+Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 log = logging.getLogger("digest")
 
@@ -57,17 +66,17 @@ log = logging.getLogger("digest")
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The content of digest.toml."""
 
-    url: Annotated[str, msgspec.Meta(pattern=r"^https?://\S+$")]
-    sender: Annotated[str, msgspec.Meta(pattern=f"^{PLAIN_ADDRESS.pattern}$")]
-    domains: Annotated[list[str], msgspec.Meta(min_length=1)]
+    url: Annotated[str, msgspec.Meta(pattern=r"^https?://[^\s?#]+\Z")]
+    sender: Address
+    domains: Annotated[tuple[Domain, ...], msgspec.Meta(min_length=1)]
     secret_file: str
-    skip: list[str] = []
+    skip: tuple[Address, ...] = ()
     plus_addressing: bool = True
-    period_hours: Annotated[float, msgspec.Meta(gt=0)] = 24
+    period_hours: Annotated[float, msgspec.Meta(gt=0, le=8760)] = 24
     link_days: Annotated[float, msgspec.Meta(gt=0)] = 14
     socket: str = "/run/raftcluster/workers.sock"
-    smtp_port: int = 9780
-    page_port: int = 9785
+    smtp_port: Port = 9780
+    page_port: Port = 9785
 
 
 class Copy(NamedTuple):
@@ -77,6 +86,7 @@ class Copy(NamedTuple):
     message: FoundMessageDict
     number: int
     """The recipient's number, which `release` takes."""
+    is_released: bool
 
     @property
     def sender(self) -> str:
@@ -97,12 +107,13 @@ class Copy(NamedTuple):
 def one_line(text: str) -> str:
     """Shorten a sender's text, and remove line breaks and invisible characters, such as those that reverse text."""
     visible = " ".join("".join(each if each.isprintable() else " " for each in text).split())
-    return visible if len(visible) <= TEXT_CHARACTERS else visible[: TEXT_CHARACTERS - 3] + "..."
+    return visible if len(visible) <= TEXT_CHARACTERS else visible[: TEXT_CHARACTERS - 1] + "…"
 
 
 def without_links(text: str) -> str:
-    """Keep mail clients from turning a sender's text into a link, as they do with URLs and with bare domains."""
-    return re.sub(r"[.:](?=\S)", r"[\g<0>]", text)
+    """Keep mail clients from making a link of a sender's text, as they do with URLs, domains and Windows shares."""
+    # Browsers also accept the East Asian full stops in a domain.
+    return re.sub(r"[.:\\。．｡](?=\S)", r"[\g<0>]", text)
 
 
 class HeldMail:
@@ -114,22 +125,19 @@ class HeldMail:
 
     def mailbox_of(self, address: bytes) -> str | None:
         """Return the mailbox that gets the mail for an envelope address, or None if it gets no digest."""
-        text = address.decode(errors="replace").lower()
-        if not PLAIN_ADDRESS.fullmatch(text):
+        mailbox = address.decode(errors="replace").lower()
+        name, _, domain = mailbox.partition("@")
+        if self._settings.plus_addressing:
+            mailbox = f"{name.partition('+')[0] or name}@{domain}"
+        # The extension counts too: Postfix could route ann+x%elsewhere@ to another site.
+        if not (PLAIN_ADDRESS.fullmatch(mailbox) and PLAIN_ADDRESS.fullmatch(f"{name}@{domain}")):
             return None
-        name, _, domain = text.partition("@")
-        mailbox = f"{name.partition('+')[0] or name}@{domain}" if self._settings.plus_addressing else text
         # A link must not follow a forward to another site, or reach the readers of a list or an archive.
         is_local = domain in map(str.lower, self._settings.domains)
         return mailbox if is_local and mailbox not in map(str.lower, self._settings.skip) else None
 
-    def newest_arrival(self) -> int:
-        """Return the time of a recent arrival, or 0. No message that arrives from now on has an earlier time."""
-        page = self._quarantine.search(consistency="linearizable")
-        return max((message["captured"] for message in page["messages"]), default=0)
-
     def copies(self, *, recipient: str = "", since: float = 0.0) -> Iterator[Copy]:
-        """Yield the copies that are neither released nor known to be malware, newest first."""
+        """Yield one copy for each message and mailbox, newest first, unless the search knows it to be malware."""
         cursor = ""
         while True:
             page = self._quarantine.search(
@@ -141,11 +149,15 @@ class HeldMail:
             if not (cursor := page["next"]):
                 return
 
-    def _copies_of(self, message: FoundMessageDict) -> Iterator[Copy]:
+    def _copies_of(self, message: FoundMessageDict) -> Iterable[Copy]:
+        copies: dict[str, Copy] = {}
         with suppress(UnknownMessage):  # It has expired since the search.
             for each in self._quarantine.show(message["id"])["recipients"]:
-                if each["state"] != "delivered" and (mailbox := self.mailbox_of(each["address"])):
-                    yield Copy(mailbox, message, each["number"])
+                mailbox, is_released = self.mailbox_of(each["address"]), each["state"] == "delivered"
+                # A message can name a mailbox twice, as ann@ and ann+shop@. One delivery is enough for both.
+                if mailbox and (mailbox not in copies or is_released):
+                    copies[mailbox] = Copy(mailbox, message, each["number"], is_released)
+        return copies.values()
 
     def copies_for(self, mailbox: str) -> Iterator[Copy]:
         """Yield one mailbox's own copies.
@@ -202,9 +214,9 @@ class Progress(msgspec.Struct):
 
     period: int = 0
     """The start of the round's period, in seconds since the epoch in local time."""
-    after: int = 0
+    since: int = 0
     until: int = 0
-    """The round covers the mail that arrived later than `after`, up to `until`, in cluster time."""
+    """The round covers the mail that arrived from `since` until just before `until`, in ms of cluster time."""
     last_mailbox: str = ""
     """The digests go out in alphabetical order, and have been sent up to this mailbox."""
     is_finished: bool = True
@@ -212,41 +224,48 @@ class Progress(msgspec.Struct):
 
 def send_digests(worker: Worker, settings: Settings, links: Links) -> None:
     """Finish an interrupted round, or send this period's round, unless another host does so or has done so."""
-    held = HeldMail(worker, settings)
+    with suppress(LeaseHeld), worker.lease(LEASE, seconds=LEASE_SECONDS, strict=True) as lease:
+        stored = worker.config.entry(PROGRESS_KEY, consistency="linearizable")
+        progress = msgspec.convert(stored["value"], Progress) if stored else Progress()
+        revision = stored["revision"] if stored else 0
 
-    def save() -> None:
-        lease.check()
-        worker.config.set(PROGRESS_KEY, msgspec.to_builtins(progress), author="digest")
+        def save() -> None:
+            # The revision keeps a sender that was paused beyond its lease from undoing its successor's progress.
+            nonlocal revision
+            value = msgspec.to_builtins(progress)
+            revision = worker.config.set(PROGRESS_KEY, value, author="digest", expect_revision=revision)
 
-    with suppress(LeaseHeld), worker.lease("digest", seconds=LEASE_SECONDS, strict=True) as lease:
-        progress = msgspec.convert(worker.config.get(PROGRESS_KEY, consistency="linearizable") or {}, Progress)
         if progress.is_finished:
-            period = current_period(settings)
+            # Cluster time never goes back. So mail with an earlier time than the lease is already there, and all other
+            # mail is left to the next round, whatever the hosts' clocks say.
+            now = next(each.since for each in worker.lease.list(consistency="linearizable") if each.name == LEASE)
+            period = start_of_period(now / 1000, settings)
             if period <= progress.period:
                 return
-            # The rounds are cut by the times of the messages, so no host's clock can make one fall between two rounds.
-            progress = Progress(period, progress.until, max(progress.until, held.newest_arrival()), is_finished=False)
+            progress = Progress(period, since=progress.until, until=now, is_finished=False)
             save()
 
-        by_mailbox: dict[str, dict[str, Copy]] = defaultdict(dict)
-        for copy in held.copies(since=progress.after // 1000):
-            if progress.after < copy.message["captured"] <= progress.until and copy.mailbox > progress.last_mailbox:
-                by_mailbox[copy.mailbox][copy.message["id"]] = copy
+        by_mailbox: dict[str, list[Copy]] = defaultdict(list)
+        for copy in HeldMail(worker, settings).copies(since=progress.since // 1000):
+            is_new = progress.since <= copy.message["captured"] < progress.until and not copy.is_released
+            if is_new and copy.mailbox > progress.last_mailbox:
+                by_mailbox[copy.mailbox].append(copy)
 
+        sent = 0
         for mailbox, copies in sorted(by_mailbox.items()):
             lease.check()
-            submit(compose(settings, mailbox, list(copies.values()), links.link_for(mailbox), progress), settings)
-            # A host that dies just here causes the one possible duplicate. Saving first would lose that digest instead.
+            sent += submit(compose(settings, mailbox, copies, links.link_for(mailbox), progress), mailbox, settings)
+            # A host that dies just here causes a duplicate. Saving first would lose that digest instead.
             progress.last_mailbox = mailbox
             save()
         progress.is_finished = True
         save()
-        log.info("sent %d digests", len(by_mailbox))
+        log.info("sent %d of %d digests", sent, len(by_mailbox))
 
 
-def current_period(settings: Settings) -> int:
-    """Return the start of the present period. With 24 hours, that is the last midnight."""
-    local_seconds = time.time() + time.localtime().tm_gmtoff
+def start_of_period(seconds: float, settings: Settings) -> int:
+    """Return the start of the period that contains a time. With 24 hours, that is the last midnight."""
+    local_seconds = seconds + time.localtime(seconds).tm_gmtoff
     return int(local_seconds - local_seconds % (settings.period_hours * 3600))
 
 
@@ -269,63 +288,75 @@ def compose(settings: Settings, mailbox: str, copies: list[Copy], link: str, pro
         f"The spam filter has held mail for {mailbox}. To get any of it, open this page:\n\n{link}\n\n"
         "Do not forward this link. Whoever has it can see what is held for you."
     )
-    mail.set_content("\n\n".join([introduction, *entries]) + "\n")
+    mail.set_content("\n\n".join([introduction, *entries]) + "\n", cte="quoted-printable")
     return mail
 
 
-def submit(mail: EmailMessage, settings: Settings) -> None:
-    """Hand a digest to Postfix's port for released mail. A filter would hold it for the subjects that it quotes."""
+def submit(mail: EmailMessage, mailbox: str, settings: Settings) -> bool:
+    """Hand a digest to Postfix's port for released mail. A filter would hold it for the subjects that it quotes.
+
+    Return False if Postfix will never take this digest, which must not hold up the later ones. Raise `OSError` if
+    another attempt may succeed.
+    """
     smtp = smtplib.SMTP("127.0.0.1", settings.smtp_port, local_hostname="localhost", timeout=SMTP_SECONDS)
     try:
         # With an empty envelope sender, neither a bounce nor an automatic reply can pass the link on.
-        smtp.send_message(mail, "", [mail["To"]])
-    except smtplib.SMTPNotSupportedError as error:  # The address needs SMTPUTF8.
-        log.warning("no digest for %s: %s", mail["To"], error)
-    except smtplib.SMTPRecipientsRefused as error:
-        if any(code < 500 for code, _ in error.recipients.values()):
+        smtp.send_message(mail, "", [mailbox])
+    except (smtplib.SMTPNotSupportedError, smtplib.SMTPRecipientsRefused, smtplib.SMTPDataError) as error:
+        if is_temporary(error):
             raise
-        log.warning("no digest for %s: %s", mail["To"], error)  # One such mailbox must not hold up all later ones.
+        log.warning("no digest for %s: %s", mailbox, error)
+        return False
     finally:
         with suppress(OSError):  # A failure now does not undo the delivery.
             smtp.quit()
         smtp.close()
+    return True
+
+
+def is_temporary(error: smtplib.SMTPException) -> bool:
+    """Return whether the server has asked to try again later."""
+    if isinstance(error, smtplib.SMTPRecipientsRefused):
+        return any(code < 500 for code, _ in error.recipients.values())
+    return isinstance(error, smtplib.SMTPResponseException) and error.smtp_code < 500
 
 
 def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
     """Return the web application."""
-    app = FastAPI(openapi_url=None, redirect_slashes=False)
+    app = FastAPI(openapi_url=None)
     held = HeldMail(worker, settings)
     templates = jinja2.Environment(loader=jinja2.FileSystemLoader(Path(__file__).parent), autoescape=True)
 
     def page(status: int, **values: object) -> HTMLResponse:
         return HTMLResponse(templates.get_template("page.html").render(values), status, PAGE_HEADERS)
 
-    def answer(token: str, chosen: list[str]) -> HTMLResponse:
-        mailbox = links.mailbox_of(token)
+    def answer(path: str, chosen: set[str]) -> HTMLResponse:
+        # The token ends the path, so `url` may have a path of its own, whether or not the proxy removes that.
+        mailbox = links.mailbox_of(path.rstrip("/").rpartition("/")[2])
         if mailbox is None:
             return page(403, problem="This link is not valid, or has expired. Use the link in a newer digest.")
         outcomes = []
         try:
-            # The form only selects among the mailbox's own copies. With several in one message, one is enough.
-            if chosen:
-                own = {copy.message["id"]: copy for copy in held.copies_for(mailbox) if copy.message["id"] in chosen}
-                outcomes = [(held.release(copy), copy) for copy in own.values()]
-            copies = {copy.message["id"]: copy for copy in islice(held.copies_for(mailbox), LISTED_ON_PAGE + 1)}
+            if chosen:  # The form only selects among the mailbox's own copies.
+                own = [copy for copy in held.copies_for(mailbox) if copy.message["id"] in chosen]
+                outcomes = [(held.release(copy), copy) for copy in own]
+            waiting = (copy for copy in held.copies_for(mailbox) if not copy.is_released)
+            copies = list(islice(waiting, LISTED_ON_PAGE + 1))
         except RaftclusterError as error:
             log.warning("cannot list the mail of %s: %s", mailbox, error)
             return page(503, outcomes=outcomes, problem="The list is not available. Try again in a few minutes.")
-        listed = list(copies.values())[:LISTED_ON_PAGE]
+        listed = copies[:LISTED_ON_PAGE]
         return page(200, mailbox=mailbox, outcomes=outcomes, copies=listed, has_more=len(copies) > len(listed))
 
-    @app.get("/{token}/")
-    def show(token: str) -> HTMLResponse:
+    @app.get("/{path:path}")
+    def show(path: str) -> HTMLResponse:
         """Show the held mail. Link scanners open this, so it changes nothing."""
-        return answer(token, [])
+        return answer(path, set())
 
-    @app.post("/{token}/")
-    def release(token: str, message: Annotated[list[str] | None, Form()] = None) -> HTMLResponse:
+    @app.post("/{path:path}")
+    def release(path: str, message: Annotated[list[str] | None, Form()] = None) -> HTMLResponse:
         """Release the ticked messages. None is ticked in advance, because some scanners also submit forms."""
-        return answer(token, message or [])
+        return answer(path, set(message or ()))
 
     return app
 
@@ -345,12 +376,17 @@ def main() -> None:
     with Worker(settings.socket) as worker:
         if options.command == "serve":
             # An access log would have the links in it.
-            uvicorn.run(create_app(worker, settings, links), port=settings.page_port, access_log=False)
+            app = create_app(worker, settings, links)
+            uvicorn.run(app, host="127.0.0.1", port=settings.page_port, access_log=False)
             return
         try:
             send_digests(worker, settings, links)
-        except (RaftclusterError, OSError) as error:
-            sys.exit(f"the round is not finished, and the next run on any host continues it: {error}")
+        except msgspec.ValidationError as error:
+            sys.exit(f"the key {PROGRESS_KEY} is not this program's: {error}; delete it to start afresh")
+        except RaftclusterError as error:
+            sys.exit(f"{UNFINISHED}: {error}")
+        except OSError as error:
+            sys.exit(f"{UNFINISHED}: Postfix at 127.0.0.1:{settings.smtp_port}: {error}")
 
 
 if __name__ == "__main__":

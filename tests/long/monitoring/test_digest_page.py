@@ -1,0 +1,80 @@
+"""The page of the digest in Chromium.
+
+`PICTURE=docs/screenshots/digest.png ./run test --part browser -k 'digest and picture'` renews the manual's picture.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.long.monitoring import chromium
+from tests.long.monitoring.chromium import MARKUP, assert_accessible, expect
+from tests.support.digest_site import digest_site, link_in, recipients_at
+
+pytestmark = [pytest.mark.nightly(part="browser"), pytest.mark.usefixtures("real_nodes")]
+
+browser = chromium.browser
+
+ANN = "ann@example.org"
+HOSTILE = [MARKUP, '"><script>alert(1)</script>', "W" * 300, "\u202efdp.exe שלום", "Z" + "\u0301" * 90, "﷽" * 40]
+
+
+@pytest.fixture
+def site(tmp_path):
+    with digest_site(tmp_path) as site, site.page():
+        yield site
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+def test_hostile_mail_fits_the_page_and_can_be_released(browser, site, tmp_path, width):
+    for subject in HOSTILE:
+        site.hold(subject, ANN, "bob@example.org", header=f"From: {MARKUP}\r\n".encode())
+    site.send()
+    link, dialogs, requests = link_in(site.sent()[0]), [], set()
+    # Without its content security policy, the page has to be safe by its escaping alone.
+    with browser.new_context(viewport={"width": width, "height": 740}, bypass_csp=True) as context:
+        page = context.new_page()
+        page.on("dialog", lambda dialog: (dialogs.append(dialog.message), dialog.dismiss()))
+        page.on("request", lambda request: requests.add(request.url))
+        page.goto(link)
+        expect(page.get_by_role("checkbox", checked=False)).to_have_count(len(HOSTILE))
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+
+        for text in ("<script>", "WWWW"):
+            page.get_by_text(text).click()
+        page.get_by_role("button", name="Release").click()
+        expect(page.get_by_role("status")).to_contain_text(["Released: WWWW", f"Released: {HOSTILE[1]}"])
+        expect(page.get_by_role("checkbox", checked=False)).to_have_count(len(HOSTILE) - 2)
+        page.screenshot(path=tmp_path / "hostile.png", full_page=True)
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        assert page.locator("script, img, u, a").count() == 0
+        assert (dialogs, requests) == ([], {link})
+        assert_accessible(page)
+    assert recipients_at(site.releases) == [ANN, ANN]
+
+
+def test_picture_for_the_manual(browser, site, tmp_path):
+    from PIL import Image  # It is of the extra `browser`.
+
+    for sender, subject in (
+        ("Prize Office <win@lottery.example>", "You have won! Claim your prize today"),
+        ("Garden Club <news@garden.example>", "What to plant this month"),
+        ("Carl Meyer <carl@example.net>", "Photos from Saturday"),
+        ("Billing <billing@supplier.example>", "Invoice 2041"),
+    ):
+        site.hold(subject, ANN, header=f"From: {sender}\r\n".encode())
+    with browser.new_context(viewport={"width": 360, "height": 560}) as context:
+        page = context.new_page()
+        page.goto(site.links.link_for(ANN))
+        page.get_by_label("Invoice").check()
+        page.get_by_role("button").click()
+        expect(page.get_by_role("status")).to_have_text("Released: Invoice 2041")
+        page.get_by_label("Photos").check()
+        shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
+    picture = Path(os.environ.get("PICTURE", tmp_path / "digest.png"))
+    shot.quantize(256, Image.Quantize.MAXCOVERAGE).save(picture, optimize=True)
+    assert picture.stat().st_size < 40_000
