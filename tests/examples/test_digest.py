@@ -17,7 +17,7 @@ import msgspec
 import pytest
 
 from examples.digest import digest
-from raftcluster import RaftclusterError
+from raftcluster import RaftclusterError, Worker
 from tests.support.digest_site import (
     DAY,
     FOLDER,
@@ -58,9 +58,9 @@ def three_hosts(tmp_path):
         yield site
 
 
-def browser(site):
+def browser(site, worker=None):
     """Return a client that calls the web application in this process, which is cheaper than starting `serve`."""
-    application = httpx.ASGITransport(digest.create_app(site.cluster.worker(0), site.settings, site.links))
+    application = httpx.ASGITransport(digest.create_app(worker or site.cluster.worker(0), site.settings, site.links))
 
     async def call(request):
         response = await application.handle_async_request(request)
@@ -136,8 +136,8 @@ def test_round_continues_at_another_host_after_its_node_dies(three_hosts):
     site = three_hosts
     site.hold("one", ANN, BOB, CAT)
     before_message(site, 2, lambda: site.cluster.kill(1))
-    with pytest.raises(RaftclusterError):
-        site.send(1)
+    with Worker(site.cluster.worker(1).path, patience=0.1) as worker, pytest.raises(RaftclusterError):
+        digest.send_digests(worker, site.settings, site.links)
     assert recipients_at(site.digests) == [ANN, BOB]
     site.hold("later", CAT)
     site.cluster.advance(digest.LEASE_SECONDS + 1)
@@ -359,9 +359,9 @@ def test_hostile_sender_stays_text(site, origin):
 
 
 def test_page_says_when_its_node_is_down(site):
-    client = browser(site)
-    site.cluster.stop(0)
-    page = client.get(site.links.link_for(ANN))
+    with Worker(site.cluster.worker(0).path, patience=0.1) as worker:
+        site.cluster.stop(0)
+        page = browser(site, worker).get(site.links.link_for(ANN))
     assert (page.status_code, "Try again" in page.text) == (503, True)
 
 

@@ -67,7 +67,7 @@ def test_picture_for_the_manual(browser, site, tmp_path):
         ("Billing <billing@supplier.example>", "Invoice 2041"),
     ):
         site.hold(subject, ANN, header=f"From: {sender}\r\n".encode())
-    with browser.new_context(viewport={"width": 360, "height": 560}) as context:
+    with browser.new_context(viewport={"width": 360, "height": 640}) as context:
         page = context.new_page()
         page.goto(site.links.link_for(ANN))
         page.get_by_label("Invoice").check()
