@@ -186,7 +186,7 @@ class HeldMail:
 
 
 class Links:
-    """Signed links, each of which opens one mailbox's page at any host. Nothing is stored, so old links keep working."""
+    """Signed links, each of which opens one mailbox's page at any host. None is stored, so old links keep working."""
 
     def __init__(self, settings: Settings) -> None:
         secret = Path(settings.secret_file).read_bytes().strip()
