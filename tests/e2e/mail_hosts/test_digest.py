@@ -61,10 +61,13 @@ def test_each_mailbox_gets_its_digest_although_the_sending_host_dies(hosts, syst
         site.send(1, SPAM, *MAILBOXES, header="")
         eventually(lambda: site.files(2) and site.files(3) and not site.queued(), what="all hosts have a copy")
 
+        def progress(number):
+            return site.client(number).config.get(digest.PROGRESS_KEY) or {}
+
         # The first host dies in the middle of the round.
         sender = hosts.start(1, "the sender", commands[1]["send"], tmp_path / "sender.log")
         stack.callback(sender.kill)
-        eventually(lambda: sender.alive() and len(digests_at(site.postfix[1])) >= 10, what="the round is under way")
+        eventually(lambda: sender.alive() and progress(1).get("last_mailbox", "") >= MAILBOXES[10], what="it sends")
         sender.kill()
         site.nodes[1].kill()
         eventually(lambda: not site.queued(), what="Postfix has delivered what it took")
@@ -76,7 +79,7 @@ def test_each_mailbox_gets_its_digest_although_the_sending_host_dies(hosts, syst
             for each in runs:
                 stack.callback(each.kill)
             codes = [each.process.wait(120) for each in runs]
-            return codes == [0, 0] and site.client(2).config.get(digest.PROGRESS_KEY)["is_finished"]
+            return codes == [0, 0] and progress(2)["is_finished"]
 
         eventually(is_finished, 180, "another host has finished the round")
         eventually(lambda: not site.queued(), what="the digests are delivered")
