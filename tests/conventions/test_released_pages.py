@@ -40,6 +40,9 @@ NAMED = {
         cluster/install.md#ports-and-firewall cluster/upgrade.md#hosts-with-two-installations
         contributing/greylist-rules.md mail/lists.md reference/state-machines.md#a-command-that-never-returns
     """,
+    "1.0": """
+        mail/digest.md
+    """,
 }
 """Paths below docs/, by the first release that names them in its code, its examples, its man pages or its metadata.
 
