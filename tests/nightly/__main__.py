@@ -1,6 +1,7 @@
 """Run pytest for each part of the nightly tests, and keep the results in tests/nightly/results.json.
 
-A part that has failed keeps its seed until it passes with it. Any other part gets a fresh seed. SEED overrides both.
+A part that has failed or was stopped keeps its seed until it passes. Any other part gets a fresh seed. SEED overrides
+both, but only a failure's own seed clears it.
 Without arguments, the parts that have passed on this product within the last 12 hours are left out, so the same command
 resumes a run that was stopped.
 """

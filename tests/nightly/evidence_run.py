@@ -13,8 +13,12 @@ from pathlib import Path
 from tests.nightly import results
 from tests.nightly.results import Result
 
-OVERRIDES = ("COMMIT", "PYTEST_ADDOPTS", "RAFTCLUSTER_EXTENSION", "RAFTCLUSTER_PACKAGE")
-"""Environment variables that would have another product tested, or only some of the tests run."""
+OVERRIDES = """
+    COMMIT PYTHONPATH RAFTCLUSTER_BUILD RAFTCLUSTER_EXTENSION RAFTCLUSTER_PACKAGE
+    PYTEST_ADDOPTS PYTEST_PLUGINS PYTHONOPTIMIZE
+    CASES FORMINGS INTERRUPTS RAFTCLUSTER_LOG_LIVES REBOOTS RECIPIENTS SCALE SITES WEEKS
+""".split()
+"""Environment variables that would have another product tested, tests or assertions left out, or a sample resized."""
 
 
 def run_for_evidence(root: Path, command: Sequence[str], **variables: str) -> int:
@@ -28,16 +32,20 @@ def run_for_evidence(root: Path, command: Sequence[str], **variables: str) -> in
 
 
 def next_seed(root: Path, check: str) -> int:
-    """Return the seed with which this check has failed, or else a fresh one."""
+    """Return the seed with which this check has failed or was stopped, or else a fresh one."""
     latest = results.load(root).get(check)
     return latest.seed if latest and not latest.passed else random.randrange(1, 10**9)
 
 
 def run_check(root: Path, check: str, seed: int, command: Sequence[str], **variables: str) -> Result:
-    """Run the command of a check with this seed, and save the result. An interrupted check keeps its former result."""
-    commit = results.tested_commit(root)
-    began, clock = datetime.now(UTC).isoformat(timespec="seconds"), time.monotonic()
+    """Run the command of a check with this seed, and save the result."""
+    commit, clock = results.tested_commit(root), time.monotonic()
+    result = Result(False, commit, seed, datetime.now(UTC).isoformat(timespec="seconds"), seconds=None)
+    # A run is often stopped because a test has failed, so the seed must be kept however this process ends.
+    results.save(root, check, result)
     code = run_for_evidence(root, command, SEED=str(seed), **variables)
-    result = Result(code == 0, commit, seed, began, round(time.monotonic() - clock))
+    if commit != results.NO_COMMIT and not commit.endswith(results.MODIFIED) and results.product_changes(root, commit):
+        commit += results.MODIFIED
+    result = result._replace(passed=code == 0, commit=commit, seconds=round(time.monotonic() - clock))
     results.save(root, check, result)
     return result

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
+import os
 import subprocess
 from pathlib import Path
 from typing import NamedTuple
@@ -25,11 +27,17 @@ class Result(NamedTuple):
     seed: int
     began: str
     """The time in ISO 8601 format."""
-    seconds: int
+    seconds: int | None
+    """None while the check runs, and if it was stopped."""
+
+    @property
+    def failed(self) -> bool:
+        return not self.passed and self.seconds is not None
 
     def __str__(self) -> str:
-        outcome = "passed" if self.passed else "FAILED"
-        return f"{outcome} in {self.seconds} s, at {self.commit} with SEED={self.seed}, on {self.began[:10]}"
+        verdict = "passed" if self.passed else "FAILED"
+        outcome = "did not finish" if self.seconds is None else f"{verdict} in {self.seconds} s"
+        return f"{outcome}, at {self.commit} with SEED={self.seed}, on {self.began[:10]}"
 
 
 def load(root: Path) -> dict[str, Result]:
@@ -47,11 +55,22 @@ def save(root: Path, check: str, result: Result) -> None:
 
     Only the same seed, at a commit, can show that a failure is fixed.
     """
-    results = load(root)
-    former = results.get(check)
-    if former and not former.passed and (result.seed != former.seed or result.commit.endswith(MODIFIED)):
-        return
-    results[check] = result
+    folder = os.open((root / FILE).parent, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)  # Other runs may save their checks at the same time.
+        results = load(root)
+        if check not in results or _may_replace(results[check], result):
+            _write(root, results | {check: result})
+    finally:
+        os.close(folder)
+
+
+def _may_replace(former: Result, result: Result) -> bool:
+    is_repetition = result.seed == former.seed and result.seconds is not None and not result.commit.endswith(MODIFIED)
+    return is_repetition or not former.failed
+
+
+def _write(root: Path, results: dict[str, Result]) -> None:
     # Each result has a line of its own, so that a diff shows which checks have run.
     lines = [f'  "{name}": {json.dumps(each._asdict())}' for name, each in sorted(results.items())]
     written = (root / FILE).with_suffix(".new")
@@ -76,23 +95,20 @@ def objection(root: Path, result: Result | None) -> str:
         return str(result)
     if result.commit.endswith(MODIFIED):
         return "ran with uncommitted changes"
-    excluded = [f":!{path}" for path in NOT_THE_PRODUCT]
     try:
-        changed = git(root, "diff", "--name-only", result.commit, "HEAD", "--", ".", *excluded).splitlines()
+        changed = product_changes(root, result.commit, "HEAD")
     except subprocess.CalledProcessError:
         return f"ran at {result.commit}, which is not in this clone"
-    if git(
-        root,
-        "diff",
-        "--no-ext-diff",
-        "--ignore-matching-lines=^VERSION = ",
-        result.commit,
-        "HEAD",
-        "--",
-        str(VERSION_FILE),
-    ):
-        changed.append(str(VERSION_FILE))
     if changed:
         others = f" and {len(changed) - 1} more" if changed[1:] else ""
         return f"ran at {result.commit}, before a change of {changed[0]}{others}"
     return ""
+
+
+def product_changes(root: Path, *commits: str) -> list[str]:
+    """Return the product's files that differ between two commits, or between one commit and the working tree."""
+    excluded = [f":!{path}" for path in NOT_THE_PRODUCT]
+    changed = git(root, "diff", "--name-only", *commits, "--", ".", *excluded).splitlines()
+    if git(root, "diff", "--no-ext-diff", "--ignore-matching-lines=^VERSION = ", *commits, "--", str(VERSION_FILE)):
+        changed.append(str(VERSION_FILE))
+    return changed

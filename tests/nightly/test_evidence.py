@@ -3,18 +3,21 @@
 These tests use real git, in a small repository whose `run` and recorder only note how they were called.
 """
 
+import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from tests.nightly import results
 from tests.nightly.__main__ import remaining, run_part
+from tests.nightly.evidence_run import run_for_evidence
 from tests.released import releases
 from tests.released.release import CHANGELOG, SAMPLES, VERSION_FILE, refusals, release
 from tests.simulation.samples import EACH_RELEASE
-from tests.support.checkout import git
-from tests.support.nightly_parts import PARTS
+from tests.support.checkout import git, sources
+from tests.support.nightly_parts import PARTS, SAMPLE_SIZES
 
 pytestmark = pytest.mark.slow
 
@@ -97,6 +100,61 @@ def test_failed_part_keeps_its_seed_until_it_passes_with_it(root, monkeypatch):
     assert run_part(root, "soak").seed == failure.seed
     assert list(refusals(root, "1.10.0")) == []
     assert run_part(root, "soak").seed != failure.seed
+
+
+def stop_part(root, part, monkeypatch):
+    """Begin a part, and interrupt it as Ctrl-C would. Return its seed."""
+    seeds = []
+
+    def interrupted(root, command, **variables):
+        seeds.append(int(variables["SEED"]))
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr("tests.nightly.evidence_run.run_for_evidence", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            run_part(root, part)
+    return seeds[0]
+
+
+def test_stopped_part_keeps_its_seed_because_a_test_may_have_failed_already(root, monkeypatch):
+    seed = stop_part(root, "soak", monkeypatch)
+    (reason,) = refusals(root, "1.10.0")
+    assert "did not finish" in reason
+    assert remaining(root, datetime.now(UTC)) == ["soak"]
+    assert run_part(root, "soak").seed == seed
+    assert list(refusals(root, "1.10.0")) == []
+
+
+def test_stopped_part_keeps_an_earlier_failure(root, monkeypatch):
+    monkeypatch.setenv("FAILS", "soak")
+    failure = run_part(root, "soak")
+    stop_part(root, "soak", monkeypatch)
+    assert results.load(root)["soak"] == failure
+
+
+@pytest.mark.parametrize(("file", "counts"), [("constraints.txt", False), ("README.md", True)])
+def test_result_does_not_count_if_the_product_was_edited_during_the_part(root, file, counts):
+    commit(root, {"run": f"#!/bin/sh\necho edited >{file}\n", file: ""})
+    result = run_part(root, "soak")
+    git(root, "restore", file)
+    assert results.objection(root, result) == ("" if counts else "ran with uncommitted changes")
+
+
+def test_runs_that_save_at_once_lose_no_result(root):
+    failure = results.load(root)["soak"]._replace(passed=False)
+    checks = [f"check-{number}" for number in range(100)]
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda check: results.save(root, check, failure), checks))
+    assert results.load(root).keys() == {*PARTS, *checks}
+
+
+def test_size_of_no_sample_is_inherited_from_the_environment(tmp_path, monkeypatch):
+    sizes = set(re.findall(r'int\(os\.environ\.get\("(\w+)"', "".join(sources("tests").values())))
+    assert {"SCALE", *SAMPLE_SIZES} < sizes
+    for name in sizes - {"SEED"}:
+        monkeypatch.setenv(name, "inherited")
+    assert run_for_evidence(tmp_path, ["sh", "-c", "! env | grep =inherited"]) == 0
 
 
 @pytest.mark.parametrize(
