@@ -22,7 +22,8 @@ def main():
     parser = argparse.ArgumentParser(prog="./run check", description=__doc__)
     parser.add_argument("commit", nargs="?", default="HEAD", help="default: %(default)s")
     commit = parser.parse_args().commit
-    changed = listed_by_git("diff", "--name-only", "--merge-base", commit, "--")
+    # A file that was moved changes two packages, but as a rename it would be listed only in the new one.
+    changed = listed_by_git("diff", "--name-only", "--no-renames", "--merge-base", commit, "--")
     changed += listed_by_git("ls-files", "--others", "--exclude-standard")
     files = [file for file in ROOT.glob("tests/**/test_*.py") if not file.is_relative_to(ROOT / "tests/e2e")]
     chosen = tests_of(changed, [file.relative_to(ROOT) for file in files])
