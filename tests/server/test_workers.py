@@ -33,8 +33,9 @@ from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.leases.machine import LeaseHeld
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
+from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import AlreadyDelivered, UnknownMessage
+from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.server import call_server
 from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import eventually
@@ -224,6 +225,25 @@ def test_worker_quarantines_and_releases_a_message(node: LocalNode, worker: Work
     with pytest.raises(UnknownMessage):
         worker.quarantine.show("00" * 16)
     assert delivered == [b"latin\xe9@example.org"]
+
+
+def test_worker_raises_the_errors_of_a_release_as_their_classes(node: LocalNode, worker: Worker) -> None:
+    stored = b"x\r\n"
+
+    def deliver(envelope: Any, to: Any, message: bytes, left: Any) -> str:
+        with pytest.raises(Claimed):
+            worker.quarantine.release(ident, 1)
+        raise DeliveryDeferred("450 later")
+
+    node.quarantine.attach(b"k" * 32, lambda _: io.BytesIO(stored), deliver)
+    envelope = Envelope("a@example.net")
+    envelope.rcpt("b@example.org")
+    ident = worker.quarantine.capture(envelope, digest=hashlib.sha256(stored).digest(), size=3, reference="1")
+    with pytest.raises(DeliveryFailed, match="450 later"):
+        worker.quarantine.release(ident, 1)
+    stored = b"y\r\n"
+    with pytest.raises(Tampered):
+        worker.quarantine.release(ident, 1)
 
 
 @pytest.mark.parametrize(
