@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from raftcluster import native
-from tests.changed.selection import CALLED_FOR
+from tests.changed.selection import CONTRACTS
 from tests.released.releases import environment
 from tests.support import checkout
 
@@ -21,6 +21,8 @@ UNAFFECTED = (
     "tests/conventions/test_rules.py",
     "tests/conventions/test_threads.py",
     "tests/server/test_rights.py",
+    "tests/released/test_added_methods.py",
+    "tests/released/test_stored.py",
     "tests/released/test_replicated.py::test_object_logs_from_past_releases_replay_identically",
     "tests/released/test_replicated.py::test_recorded_logs_cover_every_released_command",
 )
@@ -98,6 +100,6 @@ print(EXTENSION_STATE)
     assert "### `exempt_universities`" in (copy / "docs/reference/settings.md").read_text()
     assert "| `university` |" in (copy / "docs/reference/mail-log.md").read_text()
     options = ["--quiet", "--tb=short", "-rfp", *(f"--deselect={each}" for each in UNAFFECTED)]
-    contracts = [file for file in CALLED_FOR["contracts"].tests.split() if file not in UNAFFECTED]
+    contracts = [file for file in CONTRACTS if file not in UNAFFECTED]
     output = run_python(copy, "-m", "pytest", *options, EXAMPLE_TESTS, *contracts)
     assert f"PASSED {EXAMPLE_TESTS}::test_check_accepts_exempt_mail[university" in output
