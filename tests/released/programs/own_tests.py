@@ -37,6 +37,8 @@ def assert_pass(release: str, folder: Path, *arguments: str) -> None:
     for name in ("raftcluster", "pyproject.toml"):
         (folder / name).symlink_to(ROOT / name)
     extract(release, folder, *_PROGRAMS, *TESTS)
+    # The manifests for Kubernetes use no library, and their tests need the packages of another nightly part.
+    (folder / "tests/examples/test_manifests.py").unlink(missing_ok=True)
     for name, released, corrected in _CORRECTIONS.get(release, []):
         file = folder / "tests/examples" / name
         file.write_text(file.read_text().replace(released, corrected))
