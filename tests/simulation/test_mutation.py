@@ -38,6 +38,7 @@ def test_design_doc_lists_the_mutation_test_for_each_safety_check() -> None:
 
 
 @pytest.mark.nightly
+@pytest.mark.usefixtures("without_round_trips")
 @pytest.mark.parametrize("check", DATE_CHECKS)
 @pytest.mark.slow
 def test_simulation_detects_a_disabled_certificate_date_check(check: str) -> None:
