@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -25,7 +26,9 @@ class VersionedNode(RaftNode):
     installed = ""
 
     def words(self, *arguments):
-        return ["env", f"PYTHONPATH={self.installed}", "RAFTCLUSTER_NAMESERVERS=none", *super().words(*arguments)]
+        # The installed script names this checkout's entry point, which a release may lack.
+        program = [sys.executable, "-P", "-m", "raftcluster.cli", "-C", str(self.directory)]
+        return ["env", f"PYTHONPATH={self.installed}", "RAFTCLUSTER_NAMESERVERS=none", *program, *arguments]
 
 
 @pytest.mark.parametrize("release", BEFORE_0_2)
