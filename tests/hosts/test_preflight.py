@@ -133,7 +133,7 @@ def test_suitable_host_passes_preflight() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "values", "said", "mends"),
+    ("wanted", "values", "said", "remedy"),
     [
         (
             Check.PRIVILEGE,
@@ -183,11 +183,11 @@ def test_suitable_host_passes_preflight() -> None:
         ),
     ],
 )
-def test_every_failed_check_suggests_a_fix(wanted: Check, values: dict[str, str], said: str, mends: str) -> None:
+def test_every_failed_check_suggests_a_fix(wanted: Check, values: dict[str, str], said: str, remedy: str) -> None:
     found = row(examined(fit(**values)), wanted)
     assert found.outcome is Outcome.FAILED
     assert said in found.said
-    assert mends in found.remedy
+    assert remedy in found.remedy
 
 
 @pytest.mark.parametrize("mount", ["rw,volatile", "rw,fsync=volatile"])
@@ -198,7 +198,7 @@ def test_volatile_overlay_passes_with_a_remark(mount: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("failure", "wanted", "mends"),
+    ("failure", "wanted", "remedy"),
     [
         (Failure.UNRESOLVED, Check.RESOLVES, "/etc/hosts"),
         (Failure.UNREACHABLE, Check.SSH, "systemctl enable --now ssh"),
@@ -208,12 +208,12 @@ def test_volatile_overlay_passes_with_a_remark(mount: str) -> None:
     ],
 )
 def test_remaining_checks_are_inconclusive_after_an_ssh_failure(
-    failure: Failure, wanted: Check, mends: str, monkeypatch: pytest.MonkeyPatch
+    failure: Failure, wanted: Check, remedy: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Ssh, "presented_keys", lambda ssh: [])  # It would run ssh-keyscan against a real mx1.
     report = examined(ScriptedShell("mx1", error=lost(failure)))
     assert [each.check for each in report.failed] == [wanted]
-    assert mends in row(report, wanted).remedy
+    assert remedy in row(report, wanted).remedy
     after = list(Check)[list(Check).index(wanted) + 1 :]
     assert {row(report, each).outcome for each in after} == {Outcome.UNKNOWN}
     assert report.error is not None

@@ -1,4 +1,4 @@
-"""Mail from strangers, which greylisting must defer. Any other reply of Postfix means that it was not checked."""
+"""Mail from unknown senders, which greylisting must defer. Any other reply of Postfix means that it was not checked."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from tests.support.helpers import eventually
 
 PAUSE_SECONDS = 0.1
 GREYLISTED = "450 4.2.0"
-_STRANGERS = itertools.count()
+_SENDER_NUMBERS = itertools.count()
 _LETTERS = str.maketrans("0123456789", "ghijklmnop")  # The greylist ignores the digits of a sender's address.
 
 
 def offer_new_mail(hosts: Hosts, server: str, origin: int = 1) -> str:
     """Offer a mail that no node has seen, from the host `origin`. Return the codes of the reply to its recipient."""
-    number = next(_STRANGERS)
+    number = next(_SENDER_NUMBERS)
     with hosts.inside(origin), smtplib.SMTP(server, local_hostname=f"client.{DOMAIN}", timeout=60) as session:
         assert session.docmd("XCLIENT", f"ADDR=198.18.{number % 250}.7 NAME=client.{DOMAIN}")[0] == 220
         session.helo()
