@@ -1,4 +1,4 @@
-"""Real nodes throttle the deletion of records for the slowest member and for incoming mail."""
+"""Real nodes forget all earlier records, and throttle that for the slowest member and for incoming mail."""
 
 import threading
 
@@ -61,6 +61,21 @@ def test_record_deletion_waits_for_the_slowest_member(tmp_path, monkeypatch, at_
             is_over.set()
         assert forgotten == RECORDS
         assert len(steps) > STEPS_UNDER_WAY
+
+
+@pytest.mark.parametrize("pattern", ["client", "sender", "recipient"])
+def test_forget_covers_the_check_just_before_it_and_spares_the_one_just_after_it(tmp_path, monkeypatch, pattern):
+    """A single node often commits a check and the next command within one millisecond of cluster time."""
+    monkeypatch.setattr(tombstones, "ENTRY_ROWS", RECORDS)
+    mail = MAILS[0]
+    named = {pattern: getattr(mail, pattern)}
+    with Cluster(tmp_path, 1) as cluster:
+        greylist = cluster.nodes[cluster.leader()].greylist
+        for _ in range(40):
+            greylist.check_many([mail])
+            assert greylist.records.forget(**named)["forgotten"] == 1
+        greylist.check_many([mail])
+        assert len(greylist.records.show(**named)["records"]) == 1
 
 
 def test_deadline_is_not_reset_between_deletion_steps(tmp_path):

@@ -45,6 +45,8 @@ MAIL_SECONDS: Final = 1.0
 """How long `forget` stays throttled after the cluster's last check."""
 SWEEP_AHEAD_SECONDS: Final = 0.05
 """How long `forget` sweeps before it waits for the slowest member, whose checks queue behind the sweeps."""
+CUTOFF_WAIT_SECONDS: Final = 0.002
+"""How long `forget` waits before it proposes a pattern. Even at its slowest, cluster time gains a millisecond in it."""
 SWEEP_SECONDS: Final = 60.0
 """Default deadline of `forget`. Sweeping a million records takes a few seconds."""
 SWEEPS_AT_ONCE: Final = 8
@@ -258,6 +260,10 @@ class Records:
         """Propose the `forget` command for a selection, and return the key of its tombstone."""
         for feature in FEATURES.needed_for("greylist selection", selection.named):
             self._enable_feature(feature)
+        if selection.key is None:
+            # A sweep spares the records of the command's own millisecond, so no earlier check may share it. The state
+            # machine cannot include them, because released nodes would apply the command differently.
+            time.sleep(CUTOFF_WAIT_SECONDS)
         command = ["forget", selection.named, author, self._host.name, reason]
         key, _ = self._host.propose(NAME, command, deadline=deadline)
         return bytes(key)
