@@ -32,6 +32,11 @@ def is_covered(receipt: Receipt, *, by: Receipt) -> bool:
     return all(by.get(peer, 0) >= index for peer, index in receipt.items())
 
 
+def later_witnesses(receipt: Receipt, *, than: Receipt) -> list[str]:
+    """Return the peers for which `receipt` has a higher index. If the receipts conflict, they have seen its history."""
+    return [peer for peer, index in receipt.items() if index > than.get(peer, 0)]
+
+
 @dataclass(slots=True)
 class Evidence:
     """What a node knows about the members' disks and histories, in the form that is stored and sent.

@@ -31,7 +31,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftcluster.consensus.messages import DiskEvidence
-from raftcluster.consensus.receipts import ROLLED_BACK, Evidence, is_covered
+from raftcluster.consensus.receipts import ROLLED_BACK, Evidence, is_covered, later_witnesses
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits
 from raftcluster.storage.ports import Entry
@@ -220,6 +220,11 @@ class RollbackDetector:
             if not is_covered(known_receipt, by=receipt) and "two_lives" not in self._disabled:
                 self.exclude(member, ROLLED_BACK)
                 self._separate(peer)
+                # A receipt from the other history may reach us before the one from our own. Its witnesses then see no
+                # conflict, and their digests need not overlap with ours, so their snapshot could replace our data.
+                if self._me in later_witnesses(receipt, than=known_receipt):
+                    for witness in later_witnesses(known_receipt, than=receipt):
+                        self._separate(witness)
         if self._me in theirs.forked:
             self._separate(peer)
         if "digests" not in self._disabled:
