@@ -31,7 +31,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftcluster.consensus.messages import DiskEvidence
-from raftcluster.consensus.receipts import ROLLED_BACK, Evidence, is_covered, later_witnesses
+from raftcluster.consensus.receipts import ROLLED_BACK, Evidence, Receipt, is_covered, later_witnesses
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits
 from raftcluster.storage.ports import Entry
@@ -80,6 +80,8 @@ class _Link:
     """The peer's term when it sent `digests`."""
     digests: list[tuple[int, int]] = field(default_factory=list)
     """(index, digest) of the peer's committed entries that we have not compared yet."""
+    matched_index: int = 0
+    """The highest index at which one of the peer's digests has matched this node's log."""
 
 
 class RollbackDetector:
@@ -220,11 +222,7 @@ class RollbackDetector:
             if not is_covered(known_receipt, by=receipt) and "two_lives" not in self._disabled:
                 self.exclude(member, ROLLED_BACK)
                 self._separate(peer)
-                # A receipt from the other history may reach us before the one from our own. Its witnesses then see no
-                # conflict, and their digests need not overlap with ours, so their snapshot could replace our data.
-                if self._me in later_witnesses(receipt, than=known_receipt):
-                    for witness in later_witnesses(known_receipt, than=receipt):
-                        self._separate(witness)
+                self._separate_witnesses(known_receipt, receipt)
         if self._me in theirs.forked:
             self._separate(peer)
         if "digests" not in self._disabled:
@@ -256,7 +254,26 @@ class RollbackDetector:
             del link.digests[0]
             entry = journal.get(index)
             # The log's first entry may be a placeholder; see `Anchor.entries`.
-            if index > journal.first_index and (entry is None or _digest(entry) != digest):
+            if index <= journal.first_index:
+                continue
+            if entry is not None and _digest(entry) == digest:
+                link.matched_index = max(link.matched_index, index)
+            else:
+                self._separate(peer)
+
+    def _separate_witnesses(self, known_receipt: Receipt, late_receipt: Receipt) -> None:
+        """Bar the witnesses of `known_receipt`, if the conflicting `late_receipt` is the one that this node witnessed.
+
+        They see no conflict themselves, and compaction may have left no digests to compare, so one side's snapshot
+        could replace the other's data. But a member's two histories need not have forked the cluster's. Nobody is
+        barred if the digests of one witness show that it has what this node committed.
+        """
+        if self._me not in later_witnesses(late_receipt, than=known_receipt):
+            return
+        witnesses = later_witnesses(known_receipt, than=late_receipt)
+        links = {peer: link for peer, link in self._links.items() if peer in witnesses and link.has_evidence}
+        if all(link.matched_index < late_receipt[self._me] for link in links.values()):
+            for peer in links:
                 self._separate(peer)
 
     def exclude(self, member: str, reason: str) -> None:
