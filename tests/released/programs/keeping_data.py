@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import secrets
 import smtplib
@@ -15,7 +16,6 @@ from pathlib import Path
 import httpx
 
 from tests.released.programs.pauses import SECONDS, Computer, Program
-from tests.released.releases import after
 from tests.support.children import Child
 from tests.support.helpers import eventually
 
@@ -26,15 +26,29 @@ def example(name: str, released: Path) -> dict[str, str]:
     return {name: (released / "examples" / name).read_text()}
 
 
+def guide_blocks(released: Path) -> set[str]:
+    """Return the blocks of Python in a release's guides for programmers."""
+    guides = "".join(page.read_text() for page in released.glob("docs/python/*.md"))
+    return set(re.findall(r"^```python\n(.*?)^```", guides, re.MULTILINE | re.DOTALL))
+
+
+def docstring_blocks(module: Path) -> set[str]:
+    """Return the indented blocks in the docstrings of a module's classes, which the manual's reference prints."""
+    classes = [each for each in ast.parse(module.read_text()).body if isinstance(each, ast.ClassDef)]
+    docstrings = "".join(f"{ast.get_docstring(each)}\n" for each in classes)
+    return set(map(textwrap.dedent, re.findall(r"^(?: {4}.*\n+)+", docstrings, re.MULTILINE)))
+
+
+def only_block(sources: set[str], part: str) -> str:
+    found = [source for source in sources if part in source]
+    assert len(found) == 1, f"{len(found)} blocks of the manual contain `{part}`, but exactly one must"
+    return found[0]
+
+
 def blocks(released: Path, *parts: str) -> str:
-    """Return, for each of `parts` in turn, the one block of Python in a release's manual that contains it."""
-    manual = "".join(page.read_text() for page in released.glob("docs/python/*.md"))
-    sources = set(re.findall(r"^```python\n(.*?)^```", manual, re.MULTILINE | re.DOTALL))
-    text = ""
-    for part in parts:
-        (source,) = [each for each in sources if part in each]
-        text += source
-    return text
+    """Return, for each of `parts` in turn, the one block of Python in a release's guides that contains it."""
+    sources = guide_blocks(released)
+    return "".join(only_block(sources, part) for part in parts)
 
 
 def make_secret(computer: Computer) -> None:
@@ -102,13 +116,19 @@ with raftcluster.Node.open("data", machines=[Messages()]) as node:
 
 
 def two_limits(released: Path) -> dict[str, str]:
-    return {"main.py": blocks(released, "class Messages(") + WITH_MESSAGES}
+    part = "class Messages("
+    sources = guide_blocks(released)
+    if not any(part in source for source in sources):  # Since release 0.9, the guide refers to the docstring.
+        imports = "from raftcluster.objects import RateLimit, command\n"
+        sources = {imports + source for source in docstring_blocks(released / "raftcluster/objects/rate_limit.py")}
+    return {"main.py": only_block(sources, part) + WITH_MESSAGES}
 
 
-def product(released: Path) -> dict[str, str]:
+def product(part: str, released: Path) -> dict[str, str]:
+    """Return the block that creates the product's node, and the block with `part`, which opens that node."""
     creation = blocks(released, "PRODUCT = ")
     constants, _, _ = creation.partition("raftcluster.init(")
-    return {"create.py": creation, "main.py": constants + blocks(released, "member.role)", "node.on_leader(")}
+    return {"create.py": creation, "main.py": constants + blocks(released, part)}
 
 
 def use_product(computer: Computer) -> list[str]:
@@ -120,10 +140,17 @@ def use_product(computer: Computer) -> list[str]:
 def watchdog(released: Path) -> dict[str, str]:
     return {
         **example("watchdog.py", released),
-        "create.py": blocks(released, 'raftcluster.init("/var/lib/jobs"').partition("\nwith ")[0],
+        "create.py": CREATE_JOBS,
         "main.py": OVERDUE + blocks(released, "# The job's process."),
     }
 
+
+CREATE_JOBS = """
+import raftcluster
+
+raftcluster.init("/var/lib/jobs", cluster="jobs", node="app1.example.org", listen=("0.0.0.0", 9777), mail=False)
+"""
+"""The manual's program needs an existing data directory. Up to release 0.8.1, another page had this call."""
 
 OVERDUE = """
 import raftcluster
@@ -215,10 +242,15 @@ _ONE_OF_TWO = ["action=DUNNO", "action=450 4.7.1 Too many recipients in the last
 PROGRAMS = {
     "single-node": Program(single_node, run_main, [["1"], ["2"], ["3"], ["4"]]),
     "objects": Program(objects, run_main, [["90 [] []"]] + [_LEFT_BY_OBJECTS] * 3),
-    "two-limits": Program(two_limits, run_main, [["refused", "5 5"]] * 4, releases=after("0.6.0")),
-    "product": Program(product, use_product, [["app1.example.org voter", "app1.example.org"]] * 4),
+    "two-limits": Program(two_limits, run_main, [["refused", "5 5"]] * 4, added_after="0.6.0"),
+    "product": Program(partial(product, "member.role)"), use_product, [["app1.example.org voter"]] * 4),
+    "product-leader": Program(
+        partial(product, "node.on_leader("), use_product, [["app1.example.org"]] * 4, dropped_after="0.8.1"
+    ),
     "watchdog": Program(watchdog, use_product, [["[]"]] + [["['backup']"]] * 3),
-    "web-application": Program(web_application, visit, [["ready", f"hello, visitor {n}"] for n in (1, 2, 3, 4)]),
+    "web-application": Program(
+        web_application, visit, [["ready", f"hello, visitor {n}"] for n in (1, 2, 3, 4)], dropped_after="0.8.1"
+    ),
     "tutorial": Program(tutorial, type_into_three_hosts, [["ready", "ready", "ready", "70", "40", "10"]] * 4),
     "groups": Program(
         partial(example, "groups.py"), add_to_group, [["day0"], ["day0"], ["day0", "day7"], ["day0", "day372", "day7"]]

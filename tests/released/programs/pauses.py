@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.chaos.nodes import clock_variables
-from tests.released.releases import SINCE_0_3, environment
+from tests.released.releases import after, environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import free_ports
@@ -71,8 +71,16 @@ class Program(NamedTuple):
     """It uses the program once, and returns the output."""
     printed: list[list[str]]
     """The output after each of `PAUSES`, under the first release that had the program."""
-    releases: tuple[str, ...] = SINCE_0_3
-    """The releases that have the program, oldest first."""
+    added_after: str = "0.2.0"
+    """The last release before the program's first one."""
+    dropped_after: str | None = None
+    """The last release that has the program, or None if this checkout still has it."""
+
+    @property
+    def releases(self) -> tuple[str, ...]:
+        """The releases that have the program, oldest first."""
+        too_new = after(self.dropped_after) if self.dropped_after else ()
+        return tuple(release for release in after(self.added_after) if release not in too_new)
 
 
 def distinct(program: Program, installed: Mapping[str, Path]) -> Iterator[str]:
