@@ -72,7 +72,8 @@ BOUNDS: dict[str, Bound] = {
     # greatest size that it ever had.
     "tables content": Bound(0.05, 512 * KIB, 0.25, 2 * MIB),
     "tables file": Bound(0.05, HIGH_WATER, 0.10, HIGH_WATER),
-    "log entries": Bound(0.25, 64, 1.0, 256),
+    # The log grows until the next checkpoint. Its length stays near either end of that range for long stretches.
+    "log entries": Bound(0.25, 64, 1.0, 256, is_sawtooth=True),
     "records": Bound(0.10, 100, 0.25, 200),
 }
 

@@ -56,12 +56,16 @@ def test_steady_resource_leak_is_detected(quantity: str, per_sample: float) -> N
     assert grew(rows) == [quantity]
 
 
-def test_oscillating_memory_is_not_reported_as_growth() -> None:
-    def memory(sample: int) -> int:
+@pytest.mark.parametrize(
+    ("quantity", "low", "high"),
+    [("anonymous", 40 * MIB, 45 * MIB), ("private", 40 * MIB, 45 * MIB), ("log entries", 280, 1200)],
+)
+def test_oscillation_is_not_reported_as_growth(quantity: str, low: int, high: int) -> None:
+    def level(sample: int) -> int:
         samples_on_higher_step = 44 if sample < SAMPLES // 2 else 46
-        return 45 * MIB if sample % 90 < samples_on_higher_step else 40 * MIB
+        return high if sample % 90 < samples_on_higher_step else low
 
-    assert grew([{**LEVELS, "anonymous": memory(n), "private": memory(n)} for n in range(SAMPLES)]) == []
+    assert grew([{**LEVELS, quantity: level(n)} for n in range(SAMPLES)]) == []
 
 
 def test_late_spike_in_open_file_descriptors_is_reported() -> None:
