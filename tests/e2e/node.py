@@ -38,6 +38,8 @@ class RaftNode:
         self._child: Child | None = None
         self.wrapper: tuple[str, ...] = ()
         """These words precede each command, for example to set a variable or to drop a privilege."""
+        self.release: Path | None = None
+        """The folder of an installed release, which then runs in place of this checkout."""
         self.name = f"mx{number}"
         self.address = f"{hosts.address(number)}:{PORT}"
 
@@ -52,7 +54,11 @@ class RaftNode:
 
     def words(self, *arguments: str) -> list[str]:
         """The command line of `raftcluster -C DIRECTORY ...`."""
-        return [*self.wrapper, COMMAND, "-C", str(self.directory), *arguments]
+        program = [COMMAND]
+        if self.release:  # The installed script names this checkout's entry point, which a release may lack.
+            variables = [f"PYTHONPATH={self.release}", "RAFTCLUSTER_NAMESERVERS=none"]
+            program = ["env", *variables, sys.executable, "-P", "-m", "raftcluster.cli"]
+        return [*self.wrapper, *program, "-C", str(self.directory), *arguments]
 
     def output_of(self, *arguments: str, stdin: str | None = None) -> str:
         """The standard output of a command that succeeds."""

@@ -98,13 +98,13 @@ def test_partial_upgrade_does_not_slow_down_mail_checks(
     providers: Providers, installed: Callable[[str], Path], upgraded: tuple[int, ...]
 ) -> None:
     for node in providers.nodes.values():
-        node.wrapper = ("env", f"PYTHONPATH={installed(RELEASE)}")
+        node.release = installed(RELEASE)
     providers.form()
     providers.move(all_apart(FAR_SECONDS))
     released = providers.check(ALL, per_second=10, count=600)
 
     for number in upgraded:
-        providers.nodes[number].wrapper = ()
+        providers.nodes[number].release = None
     providers.move(all_apart(FAR_SECONDS))
     assert {host for host in ALL if RELEASE not in providers.nodes[host].output_of("--version")} == set(upgraded)
     term = providers.term(1)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import ExitStack
 
 import pytest
@@ -20,24 +19,13 @@ pytestmark = pytest.mark.nightly(part="mail-hosts")
 ANN = f"ann@{DOMAIN}"
 
 
-class VersionedNode(RaftNode):
-    """Runs the release in the folder `installed`, or else this checkout."""
-
-    installed = ""
-
-    def words(self, *arguments):
-        # The installed script names this checkout's entry point, which a release may lack.
-        program = [sys.executable, "-P", "-m", "raftcluster.cli", "-C", str(self.directory)]
-        return ["env", f"PYTHONPATH={self.installed}", "RAFTCLUSTER_NAMESERVERS=none", *program, *arguments]
-
-
 @pytest.mark.parametrize("release", BEFORE_0_2)
 def test_new_hosts_can_share_tables_and_quarantine_mail_under_an_older_leader(
     release, hosts, system_log, tmp_path, tmp_path_factory
 ):
-    site = QuarantineHosts(hosts, {each: VersionedNode(hosts, each, tmp_path) for each in hosts.numbers}, {})
+    site = QuarantineHosts(hosts, {each: RaftNode(hosts, each, tmp_path) for each in hosts.numbers}, {})
     old, second, third = site.nodes.values()
-    old.installed = install(release, tmp_path_factory.mktemp("released"))
+    old.release = install(release, tmp_path_factory.mktemp("released"))
 
     def start_new(number):
         site.nodes[number].launch("--quarantine", RECEIVER, "--files", str(tmp_path / f"shared{number}"))
@@ -74,7 +62,7 @@ def test_new_hosts_can_share_tables_and_quarantine_mail_under_an_older_leader(
         assert second.json_of("status")["cluster_alarms"] == []
 
         old.stop()
-        old.installed = ""
+        old.release = None
         start_new(1)
         eventually(lambda: site.files(1), what="the upgraded host has a copy")
         eventually((tmp_path / "shared1/recipients.table").exists, what="the upgraded host has the table")
