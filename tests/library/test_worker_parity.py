@@ -66,8 +66,20 @@ def comparable(value: Any) -> Any:
     return "a time" if isinstance(value, int) and 1.5e12 < value < 1e13 else value
 
 
+def wait_for_next_millisecond(greylist: Any) -> None:
+    """Let cluster time advance. A retry in the millisecond of its first attempt counts as `new`, and not as `early`."""
+
+    def now() -> int:
+        return greylist.explain("192.0.2.1", "a@example.net", "b@example.org")["cluster_time_ms"]
+
+    began = now()
+    eventually(lambda: now() > began)
+
+
 async def outcome_of(step: Step, parts: Any, *, is_awaited: bool) -> Any:
     """Make a call, and return its result or the library's error. Any other error fails the test."""
+    if step.path.startswith("greylist.check"):
+        wait_for_next_millisecond(parts.greylist)
     method = step.method(parts)
     twin = step.method(parts, "a") if is_awaited else None
     try:
