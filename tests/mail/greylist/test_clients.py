@@ -131,6 +131,19 @@ def test_client_can_be_auto_allowed_again_after_the_threshold_is_lowered(host: L
     assert len(host.tables["greylist"].rows[ALLOWED]) == 1
 
 
+@pytest.mark.parametrize("passes", [1, 2, 5])
+def test_client_stays_allowed_if_the_check_that_earned_it_is_repeated(
+    host: LocalHost, greylist: Greylist, passes: int
+) -> None:
+    greylist.configure({"auto_allow": passes})
+    accumulate_passes(greylist, host, passes - 1)
+    assert greylist.check(**mail(50)).reason == "new"
+    host.now += DELAY
+    for _ in range(3):
+        assert greylist.check(**mail(50), instance="one.transaction").reason == "waited"
+    assert greylist.check(**mail(100)).reason == "client"
+
+
 def test_explicit_greylisting_overrides_automatic_allowlisting(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     greylist.lists.add("greylist", "client", "192.0.2.0/24")

@@ -11,6 +11,7 @@ import pytest
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Removed, StorageFailed, StorageFull, Unavailable
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.explain.explainer import Explainer
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.local import decisions as local_decisions
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_record
@@ -315,6 +316,25 @@ def test_auto_allowed_client_is_accepted_without_a_quorum(node: Node) -> None:
     node.greylist._allowed_clients.refresh()
     node.host.failure = NO_QUORUM
     assert summary(node.check(sender="new@example.net")) == ("pass", "client", True)
+
+
+@pytest.mark.parametrize(("was_dropped", "reason"), [(False, "client"), (True, "new")])
+def test_explain_agrees_with_a_check_about_an_auto_allowed_client_without_a_quorum(
+    node: Node, monkeypatch: pytest.MonkeyPatch, was_dropped: bool, reason: str
+) -> None:
+    node.greylist.configure({"auto_allow": 1})
+    node.check()
+    node.host.now += DELAY
+    node.check()
+    node.greylist._allowed_clients.refresh()
+    if was_dropped:  # The client must then pass once more before the node treats it as allowed.
+        node.greylist.configure({"auto_allow": 2})
+        node.check(sender="other@example.net")
+        node.greylist.configure({"auto_allow": 1})
+    node.host.failure = NO_QUORUM
+    monkeypatch.setattr(Explainer, "_is_cut_off", lambda self: True)
+    mail = {**MAIL, "sender": "new@example.net"}
+    assert node.greylist.explain(**mail)["rule"] == node.check(**mail).reason == reason
 
 
 @pytest.mark.parametrize(

@@ -128,10 +128,10 @@ class Explainer:
         def read(tables: ReadTables, cluster_time: int) -> dict[str, Value]:
             now = self.clock.read(cluster_time).now
             if is_alone:
-                return explain(request, own, tables, now, is_alone=True)
+                return explain(request, own, tables, now)
             if not self.gate.is_hidden("greylist rule", "training-window"):
                 tables = with_training_window(tables, now, current)
-            explanation = explain(request, Own(), tables, now, is_alone=False)
+            explanation = explain(request, Own(), tables, now)
             return as_undecided(explanation, current.settings) if is_cut_off else explanation
 
         explanation = self.host.query(NAME, read, consistency=consistency)

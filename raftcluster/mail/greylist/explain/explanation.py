@@ -50,11 +50,11 @@ def as_undecided(explanation: dict[str, Value], settings: Settings) -> dict[str,
     }
 
 
-def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is_alone: bool) -> dict[str, Value]:
+def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> dict[str, Value]:
     """Explain which verdict a request would get from the records at `now`. Call this inside a `Host.query`.
 
-    `is_alone` is True if the node decides without the cluster, in which case `own` holds its local records. In the
-    result, keys that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.
+    `own` holds the node's local records if it decides without the cluster, and is empty otherwise. In the result,
+    keys that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.
     """
     current = request.current
     settings = current.settings
@@ -100,7 +100,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
         left = 0
         rule = reasons.INHERITED
         text = f"no wait: {_text(rule)}"
-    elif (request.may_be_allowed if is_alone else request.hinted) and known is not None and is_allowed:
+    elif (request.may_be_allowed if current.counts_clients else request.hinted) and known is not None and is_allowed:
         action = PASS
         left = 0
         rule = reasons.CLIENT

@@ -11,15 +11,18 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
+from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.machine.check import CLIENT, FLAGS_AT, HASHED, HEAD, SERVED
-from raftcluster.mail.greylist.machine.clients import client_key, read_allowed
+from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord, client_key, read_allowed
+from raftcluster.mail.greylist.machine.machine import read_settings
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, network_in
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
@@ -83,17 +86,32 @@ class AllowedClients:
         return bool(self.keys) and client_key(network) in self.keys
 
     def note_results(self, commands: Sequence[bytes], results: Sequence[Value]) -> None:
-        """Drop the clients that the state machine did not allow, and read new ones if a refresh is due.
+        """Drop the clients that the state machine no longer allows, and read new ones if a refresh is due.
 
-        Called on the tick thread, so the read does not block.
+        Called on the tick thread, so the reads do not block.
         """
         if self.keys:
             for command, result in zip(commands, results, strict=True):
                 if command[FLAGS_AT] & CLIENT and type(result) is bytes and result[0] != SERVED:
-                    with self._lock:
-                        self.keys.discard(_client_key_in(command))
+                    self._drop_unless_allowed(_client_key_in(command))
         if self._is_stale and time.monotonic() >= self._next_read_at:
             self.refresh()
+
+    def _drop_unless_allowed(self, key: bytes) -> None:
+        """Drop a client that a check did not treat as allowed, if the tables confirm that it is not.
+
+        The result alone proves nothing: a repeated check gets the result of the original, which may be older than the
+        client's status. A client that is dropped by mistake stays out, because `refresh` reads only newer keys.
+        """
+
+        def is_allowed(tables: ReadTables, now: int) -> bool:
+            row = tables.get(CLIENTS, key)
+            return row is not None and ClientRecord.unpack(row).is_allowed(now, read_settings(tables).auto_allow)
+
+        with suppress(*CANNOT_DECIDE):  # A stale entry is harmless.
+            if not self._brief_reads.run(lambda limit: self._host.query(self._machine, is_allowed, deadline=limit)):
+                with self._lock:
+                    self.keys.discard(key)
 
     def _on_apply(self, index: int) -> None:
         self._is_stale = True
