@@ -102,6 +102,8 @@ class RollbackDetector:
         self._now = replica.ports.now
         # Includes links that are not admitted yet.
         self._links: dict[str, _Link] = {}
+        # Witnesses of another history (see `_separate_witnesses`), each with the index that its digests must confirm.
+        self._unconfirmed: dict[str, int] = {}
         # Peers that still need our latest evidence, because it was just saved or their send buffer was full.
         self._unsent: set[str] = set()
         # Invariant: we never send a receipt newer than this one, the latest on disk.
@@ -258,6 +260,8 @@ class RollbackDetector:
                 continue
             if entry is not None and _digest(entry) == digest:
                 link.matched_index = max(link.matched_index, index)
+                if peer in self._unconfirmed and index >= self._unconfirmed[peer]:
+                    self._unconfirmed.clear()
             else:
                 self._separate(peer)
 
@@ -266,15 +270,26 @@ class RollbackDetector:
 
         They see no conflict themselves, and compaction may have left no digests to compare, so one side's snapshot
         could replace the other's data. But a member's two histories need not have forked the cluster's. Nobody is
-        barred if the digests of one witness show that it has what this node committed.
+        barred if the digests of one witness show that it has what this node committed. If they cannot be compared until
+        this node has caught up, the decision waits for that, or for `on_snapshot_offer`.
         """
         if self._me not in later_witnesses(late_receipt, than=known_receipt):
             return
         witnesses = later_witnesses(known_receipt, than=late_receipt)
         links = {peer: link for peer, link in self._links.items() if peer in witnesses and link.has_evidence}
-        if all(link.matched_index < late_receipt[self._me] for link in links.values()):
+        index = late_receipt[self._me]
+        if any(link.matched_index >= index for link in links.values()):
+            return
+        if any(link.digests for link in links.values()):
+            self._unconfirmed.update(dict.fromkeys(links, index))
+        else:
             for peer in links:
                 self._separate(peer)
+
+    def on_snapshot_offer(self, peer: str) -> None:
+        """Bar `peer` if its history may differ from this node's. Its snapshot would destroy the means to tell."""
+        if peer in self._unconfirmed:
+            self._separate(peer)
 
     def exclude(self, member: str, reason: str) -> None:
         """Permanently exclude `member`, which may be this node, from the cluster, and notify all peers.

@@ -20,8 +20,9 @@ def test_members_stay_apart_if_the_receipt_from_the_other_history_arrives_first(
     assert simulate("clone_recent", 929382349).violations[0].startswith("lost")
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_witnesses_of_conflicting_receipts_keep_their_quorum_if_they_share_one_history(seed):
+@pytest.mark.parametrize(("seed", "has_caught_up"), [(0, True), (1, True), (2, True), (3, False), (5, False)])
+def test_witnesses_of_conflicting_receipts_keep_their_quorum_if_they_share_one_history(seed, has_caught_up):
+    """In these seeds, n1 gets the receipt from n2 or n3 before the one from n5."""
     cluster = LightCluster(Scheduler(str(seed)), 5, 256, ())
     n1, n2, n3, rolled_back, n5 = nodes = cluster.nodes.values()
     for node in nodes:
@@ -38,7 +39,7 @@ def test_witnesses_of_conflicting_receipts_keep_their_quorum_if_they_share_one_h
     n5.crash()
     rolled_back.crash()
 
-    # The member's second life is witnessed by n2 and n3. Later, n1 catches up with them and adopts its receipt.
+    # The member's second life is witnessed by n2 and n3. Later, n1 returns and adopts its receipt.
     rolled_back.image, rolled_back.evidence = snapshot
     for node in (n2, n3, rolled_back):
         node.start()
@@ -47,8 +48,9 @@ def test_witnesses_of_conflicting_receipts_keep_their_quorum_if_they_share_one_h
     cluster.wait(2)
     rolled_back.crash()
     n1.start()
-    cluster.wait(4)
-    assert cluster.write(PATIENCE)
+    if has_caught_up:
+        cluster.wait(4)
+        assert cluster.write(PATIENCE)
 
     n5.start()
     assert cluster.wait(PATIENCE, lambda: rolled_back.id in n1.rollback_detector.evidence.excluded)
