@@ -286,7 +286,7 @@ def compose(settings: Settings, mailbox: str, copies: list[Copy], link: str, pro
         entries.append(f"And {len(copies) - LISTED_IN_MAIL} more.")
     introduction = (
         f"The spam filter has held mail for {mailbox}. To get any of it, open this page:\n\n{link}\n\n"
-        "Do not forward this link. Whoever has it can see what is held for you."
+        "Do not forward this link. Anyone who has it can see what is held for you."
     )
     mail.set_content("\n\n".join([introduction, *entries]) + "\n", cte="quoted-printable")
     return mail
