@@ -73,8 +73,6 @@ class Dispatcher:
         kind = message.get("type")
         if peer not in self._kinds:
             return
-        if kind == "append_entries" and "offer" in message:
-            self.rollback_detector.on_snapshot_offer(peer)
         if kind == "evidence":
             evidence = messages.check(message, self._replica.engine.term)
             assert evidence["type"] == "evidence"

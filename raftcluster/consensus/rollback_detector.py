@@ -28,6 +28,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from raftcluster.consensus.messages import DiskEvidence
@@ -104,6 +105,7 @@ class RollbackDetector:
         self._links: dict[str, _Link] = {}
         # Witnesses of another history (see `_separate_witnesses`), each with the index that its digests must confirm.
         self._unconfirmed: dict[str, int] = {}
+        replica.vet_snapshot = self._vet_snapshot
         # Peers that still need our latest evidence, because it was just saved or their send buffer was full.
         self._unsent: set[str] = set()
         # Invariant: we never send a receipt newer than this one, the latest on disk.
@@ -271,7 +273,7 @@ class RollbackDetector:
         They see no conflict themselves, and compaction may have left no digests to compare, so one side's snapshot
         could replace the other's data. But a member's two histories need not have forked the cluster's. Nobody is
         barred if the digests of one witness show that it has what this node committed. If they cannot be compared until
-        this node has caught up, the decision waits for that, or for `on_snapshot_offer`.
+        this node has caught up, the decision waits for that, or for `_vet_snapshot`.
         """
         if self._me not in later_witnesses(late_receipt, than=known_receipt):
             return
@@ -281,15 +283,20 @@ class RollbackDetector:
         if any(link.matched_index >= index for link in links.values()):
             return
         if any(link.digests for link in links.values()):
-            self._unconfirmed.update(dict.fromkeys(links, index))
+            self._unconfirmed.update(dict.fromkeys(witnesses, index))
         else:
             for peer in links:
                 self._separate(peer)
 
-    def on_snapshot_offer(self, peer: str) -> None:
-        """Bar `peer` if its history may differ from this node's. Its snapshot would destroy the means to tell."""
-        if peer in self._unconfirmed:
-            self._separate(peer)
+    def _vet_snapshot(self, peer: str) -> bool:
+        """Return whether the replica may fetch a snapshot from `peer`, and bar that peer if not.
+
+        It may not if the peer's history may differ from this node's, because the snapshot would destroy the evidence.
+        """
+        if peer not in self._unconfirmed:
+            return True
+        self._replica.ports.post(partial(self._separate, peer))  # The replica must not lose a link during its own call.
+        return False
 
     def exclude(self, member: str, reason: str) -> None:
         """Permanently exclude `member`, which may be this node, from the cluster, and notify all peers.
