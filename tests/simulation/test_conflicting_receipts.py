@@ -1,4 +1,4 @@
-"""Conflicting receipts of one member keep its witnesses apart if their histories may differ, and only then."""
+"""Conflicting receipts of one member keep its witnesses apart, unless their digests show one history."""
 
 import pytest
 
