@@ -41,5 +41,10 @@ def test_advice_of_status_repairs_the_cluster_in_generated_stories():
     run_chaos("--stories", 4, "--no-shrink")
 
 
+def test_advice_finds_a_firewall_that_has_left_the_links_up():
+    """All hosts say OK, until the others have tried for a while to fetch a message that mx3 holds."""
+    run_chaos("--story", "3 roster hasty: block_alone mx3", "--no-shrink")
+
+
 def test_membership_commands_preserve_invariants_in_generated_histories():
     run_chaos("--histories", 2, "--no-shrink")

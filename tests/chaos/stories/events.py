@@ -50,7 +50,7 @@ class Events:
             self._go_on(HASTY_PAUSE_SECONDS if is_hasty else PAUSE_SECONDS)
         self._operator.follow_advice()
         self._traffic.flow()
-        self._traffic.check_survival()
+        self._operator.check_survival()
         return self._traffic.excused
 
     def _begin(self, story: Story) -> None:
@@ -165,6 +165,10 @@ class Events:
         for each in self._site.in_service:
             each.block()
         self._site.type(host, RESTART)
+
+    def block_alone(self, host: Host) -> None:
+        """The site's firewall closes the port on this host only. Its links stay up."""
+        host.block()
 
     def lose_names(self, host: Host) -> None:
         """No name resolves any more. That shows when this host's node is restarted."""

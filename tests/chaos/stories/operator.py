@@ -14,7 +14,7 @@ from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.screen import check_screen
 from tests.chaos.stories.site import StorySite, poll_for
 from tests.chaos.stories.story import HOSTS
-from tests.chaos.stories.traffic import Traffic
+from tests.chaos.stories.traffic import ReportedLack, Traffic
 
 MOST_STEPS = 5
 """Each fault of a host that the operator has to repair by hand allows one further step."""
@@ -70,6 +70,8 @@ class Operator:
         self._restore = restore
         self._searched: set[str] = set()
         """The operator has searched the network of these hosts since the last event."""
+        self._steps = 0
+        self._most_steps = 0
         self._repairs: dict[str, Callable[[Host], None]] = {
             "read-only": Host.make_writable,
             "lookup": lambda host: site.restore_names(),
@@ -89,18 +91,36 @@ class Operator:
                 site.repair(host)
         self._searched.clear()
         self._check_known_causes()
-        most_steps = MOST_STEPS + site.count_faults()
-        steps = 0
+        self._steps = 0
+        self._most_steps = MOST_STEPS + site.count_faults()
+        self._take_steps()
+        self.check_survival()
+
+    def check_survival(self) -> None:
+        """Check that each host has all that is owed, now that all have said OK.
+
+        A firewall that admits no new connections shows only when a host needs one, as to fetch a message. So hosts may
+        take back their OK, if their advice then leads to a fault of the story that is still there.
+        """
+        try:
+            self._traffic.check_survival()
+        except ReportedLack:
+            faults = self._site.count_faults()
+            self._take_steps()
+            if self._site.count_faults() >= faults:
+                raise
+            self.check_survival()
+
+    def _take_steps(self) -> None:
         choice = None
         while choice := self._wait_for_advice(taken=choice):
-            steps += 1
-            site.note(f"# step {steps}: {choice.asked.name} says: {choice.step['cause']}")
-            if steps > most_steps:
-                raise Violation(Rule.ADVICE, f"more than {most_steps} steps are advised: {choice.work}")
+            self._steps += 1
+            self._site.note(f"# step {self._steps}: {choice.asked.name} says: {choice.step['cause']}")
+            if self._steps > self._most_steps:
+                raise Violation(Rule.ADVICE, f"more than {self._most_steps} steps are advised: {choice.work}")
             check_screen(choice.asked)
             self._take(choice)
-        site.note("# all hosts say OK")
-        self._traffic.check_survival()
+        self._site.note("# all hosts say OK")
 
     def _check_known_causes(self) -> None:
         """A node that can know a harmless cause of its missing links must soon offer nothing that loses data."""

@@ -42,8 +42,9 @@ WEIGHTS = {
     "block": 2,
     "lose_names": 2,
     "move": 2,
+    "block_alone": 0,
 }
-"""Maps each kind of event, which is a method of `Events`, to how often it is chosen."""
+"""Maps each kind of event, which is a method of `Events`, to how often a seed chooses it."""
 SEQUELS = {
     "stop": ("abandon", "rollback", "clock_ahead", "stop"),
     "kill": ("abandon", "renew", "remove"),

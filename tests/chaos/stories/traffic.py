@@ -28,6 +28,10 @@ COPY_SECONDS = 45.0
 """A host that says OK may take 30 s to fetch a new message."""
 
 
+class ReportedLack(Violation):
+    """Hosts lack items that another host has, and each of them has stopped saying OK."""
+
+
 def is_ok(host: Host) -> bool:
     status = host.status()
     return status is not None and NodeHealth.from_status(status).exit_code == 0
@@ -129,7 +133,9 @@ class Traffic:
         if lost:
             hosts = ", ".join(host.name for host, items in self.owed.items() if items & lost)
             raise Violation(Rule.SURVIVAL, f"{len(lost)} items that lay on {hosts} are lost: {sorted(lost)}")
-        raise Violation(Rule.TRUE_OK, f"hosts say OK, but lack items: {lacking}")
+        if any(is_ok(host) for host in found if host.name in lacking):
+            raise Violation(Rule.TRUE_OK, f"hosts say OK, but lack items: {lacking}")
+        raise ReportedLack(Rule.TRUE_OK, f"hosts have said OK, but lack items and no longer say so: {lacking}")
 
     def _unavoidable_losses(self, surviving: set[str]) -> set[str]:
         """Return the lost items that lay only in a history which the advice has given up, and had to give up.
