@@ -14,7 +14,7 @@ from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.screen import check_screen
 from tests.chaos.stories.site import StorySite, poll_for
 from tests.chaos.stories.story import HOSTS
-from tests.chaos.stories.traffic import ReportedLack, Traffic
+from tests.chaos.stories.traffic import BlockedFetch, Traffic
 
 MOST_STEPS = 5
 """Each fault of a host that the operator has to repair by hand allows one further step."""
@@ -99,15 +99,18 @@ class Operator:
     def check_survival(self) -> None:
         """Check that each host has all that is owed, now that all have said OK.
 
-        A firewall that admits no new connections shows only when a host needs one, as to fetch a message. So hosts may
-        take back their OK, if their advice then leads to a fault of the story that is still there.
+        A firewall that admits no new connections shows only when a host needs one, as to fetch a new message. So hosts
+        may take back their OK, if their advice then leads to a firewall that the story has closed.
         """
         try:
             self._traffic.check_survival()
-        except ReportedLack:
-            faults = self._site.count_faults()
+        except BlockedFetch as violation:
+            blocked = [host for host in self._site.in_service if "blocked" in host.faults]
+            if not blocked:
+                raise
+            self._site.note(f"# {violation}")
             self._take_steps()
-            if self._site.count_faults() >= faults:
+            if all("blocked" in host.faults for host in blocked):
                 raise
             self.check_survival()
 

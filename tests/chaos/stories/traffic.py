@@ -8,6 +8,7 @@ import os
 import re
 import smtplib
 import string
+import time
 from collections import defaultdict
 from contextlib import closing, suppress
 
@@ -24,17 +25,23 @@ FALSE_OK_SECONDS = 15.0
 """A host may say OK for this long while it fails, as in `tests/checkers/health.py`."""
 SPLIT_SECONDS = 45.0
 """Hosts of different histories have this long to find each other."""
-COPY_SECONDS = 45.0
-"""A host that says OK may take 30 s to fetch a new message."""
+FETCH_SECONDS = 30.0
+"""A host that says OK may take this long to fetch a new message."""
+COPY_SECONDS = FETCH_SECONDS + FALSE_OK_SECONDS
 
 
-class ReportedLack(Violation):
-    """Hosts lack items that another host has, and each of them has stopped saying OK."""
+class BlockedFetch(Violation):
+    """Hosts lack only messages that were new when they said OK, and each of them now reports `link-down`."""
 
 
 def is_ok(host: Host) -> bool:
     status = host.status()
     return status is not None and NodeHealth.from_status(status).exit_code == 0
+
+
+def _reports_link_down(host: Host) -> bool:
+    alarms = (host.status() or {}).get("cluster_alarms", ())
+    return any(each["code"] == "link-down" for each in alarms) and not is_ok(host)
 
 
 class Traffic:
@@ -50,6 +57,7 @@ class Traffic:
         self._site = site
         self._acknowledged: set[str] = set()
         self._bodies: dict[str, bytes] = {}
+        self._held_at: dict[str, float] = {}
         # The greylist may take addresses that differ only in digits to be the same.
         self._words = map("".join, itertools.product(string.ascii_lowercase, repeat=3))
 
@@ -120,6 +128,7 @@ class Traffic:
 
     def check_survival(self) -> None:
         """All hosts in service say OK, so each must have all that is owed."""
+        new_messages = {each for each, held_at in self._held_at.items() if time.monotonic() - held_at < FETCH_SECONDS}
         for _ in poll_for(COPY_SECONDS):
             found = {host: self.found_on(host) for host in self._site.in_service}
             unavoidable = self._unavoidable_losses(set().union(*found.values()))
@@ -133,9 +142,11 @@ class Traffic:
         if lost:
             hosts = ", ".join(host.name for host, items in self.owed.items() if items & lost)
             raise Violation(Rule.SURVIVAL, f"{len(lost)} items that lay on {hosts} are lost: {sorted(lost)}")
-        if any(is_ok(host) for host in found if host.name in lacking):
-            raise Violation(Rule.TRUE_OK, f"hosts say OK, but lack items: {lacking}")
-        raise ReportedLack(Rule.TRUE_OK, f"hosts have said OK, but lack items and no longer say so: {lacking}")
+        is_blocked = all(
+            new_messages.issuperset(items) and _reports_link_down(self._site.host(name))
+            for name, items in lacking.items()
+        )
+        raise (BlockedFetch if is_blocked else Violation)(Rule.TRUE_OK, f"hosts said OK, but lack items: {lacking}")
 
     def _unavoidable_losses(self, surviving: set[str]) -> set[str]:
         """Return the lost items that lay only in a history which the advice has given up, and had to give up.
@@ -177,6 +188,7 @@ class Traffic:
             if code == 250:
                 message = text.split()[-1].decode()
                 self._bodies[message] = body
+                self._held_at[message] = time.monotonic()
                 self._acknowledge(host, message)
                 return True
         return False
