@@ -24,11 +24,6 @@ from tests.support.helpers import SEED
 
 RELEASE = NEWEST
 """The release whose verdicts the checkout must match. An older one would differ in each result corrected since."""
-CORRECTED_FILES = {"0.9.1": ["raftcluster/mail/greylist/stages/allowed_clients.py"]}.get(RELEASE, [])
-"""The release plays with the checkout's version of these files, which differs only in a corrected result.
-
-After a repeated check, 0.9.1 could greylist a client that was auto-allowed.
-"""
 CACHE = ROOT / "build" / "weeks"
 PLAYER_FILES = ("tests/mail/weeks", "tests/mail/greylist/importers")
 """The player needs these folders, besides `tests/support`."""
@@ -103,8 +98,7 @@ def _digest_of_player() -> str:
     """Return a digest of all files that affect the release's transcripts."""
     digest = hashlib.sha256()
     support = [ROOT / "tests/support" / name for name in ("name_server.py", "policy_client.py")]
-    corrected = [ROOT / each for each in CORRECTED_FILES]
-    for path in sorted([*support, *corrected, *(path for each in PLAYER_FILES for path in (ROOT / each).rglob("*"))]):
+    for path in sorted([*support, *(path for each in PLAYER_FILES for path in (ROOT / each).rglob("*"))]):
         is_played = path.name not in _NOT_PLAYED and not path.name.startswith("test_")
         if is_played and path.is_file() and "__pycache__" not in path.parts:
             digest.update(path.read_bytes())
@@ -116,8 +110,6 @@ def _install(folder: Path, with_extension: bool) -> None:
     install(RELEASE, folder)
     for each in PLAYER_FILES:
         shutil.copytree(ROOT / each, folder / each, dirs_exist_ok=True)
-    for each in CORRECTED_FILES:
-        shutil.copy(ROOT / each, folder / each)
     if with_extension:
         command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
         built = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
