@@ -93,7 +93,7 @@ spec:
       containers:
         - name: raftcluster
           # Build the Dockerfile in this folder, push the image to your registry, and name it here.
-          image: registry.example.org/raftcluster:1.0.0
+          image: registry.example.org/raftcluster:2.0.0
           env:
             - name: RAFTCLUSTER_NAME
               value: mail
@@ -171,7 +171,7 @@ spec:
         - name: secret
           secret:
             secretName: raftcluster
-            # The default lets every user read the file, of which the node warns.
+            # The default lets every user read the file, which a new node refuses.
             defaultMode: 0440
         - name: tmp
           emptyDir: {}
