@@ -159,4 +159,3 @@ nav:
       - contributing/architecture.md
       - contributing/greylist-rules.md
       - contributing/compatibility.md
-      - moved-pages.md

@@ -77,9 +77,9 @@ def _after(seconds: float) -> Callable[[], bool]:
 
 
 def _fill(first: Holding, count: int) -> None:
-    first.init(lab=True)
+    first.init()
     outlet = SystemLog(journal=None, syslog=None)
-    with Service(first.directory, ready_seconds=600, policy=None, nameservers="none", outlet=outlet) as service:
+    with Service(first.directory, ready_seconds=600, nameservers="none", outlet=outlet) as service:
         service.node.quarantine.configure({"messages": count})
         fill(service.node, first.directory / FOLDER, count)
 

@@ -22,13 +22,13 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.events.system_log import SystemLog
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.extension import FOLDER
 from raftcluster.mail.quarantine.held_mail import KEY
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import NAME, Content
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
+from raftcluster.mail.quarantine.settings import DEFAULT_RETENTION
 from tests.support.helpers import free_ports
 
 BATCH: Final = 500
@@ -57,7 +57,7 @@ def _capture(folder: Path, number: int, milliseconds: int) -> Value:
     (folder / ident).write_bytes(message)
     envelope = Envelope(f"bounce-{digest.hex()[:16]}@mailer.example")
     envelope.rcpt(f"user{number % 50_000}+shop@example.org")
-    lifetime = int(QUARANTINE_SECONDS * 1000)
+    lifetime = DEFAULT_RETENTION * 1000
     content = Content(bytes.fromhex(ident), envelope.values(), digest, len(message), ident, subject, lifetime, "mx1")
     return ["capture", *content, content.seal(KEY)]
 
@@ -84,8 +84,8 @@ def main(directory: Path, count: int) -> None:
     vars(limits).update(QUARANTINE_MESSAGES=count, QUARANTINE_BYTES=1024 * count)
     directory.mkdir(mode=0o700)
     try:
-        raftcluster.init(directory, cluster="bench", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
-        quiet: dict[str, Any] = {"policy": None, "nameservers": "none", "outlet": SystemLog(journal=None, syslog=None)}
+        raftcluster.init(directory, cluster="bench", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
+        quiet: dict[str, Any] = {"nameservers": "none", "outlet": SystemLog(journal=None, syslog=None)}
         with Service(directory, ready_seconds=600, **quiet) as service, _timed(f"hold {count} messages"):
             fill(service.node, directory / FOLDER, count)
         with Service(directory, ready_seconds=600, quarantine=("127.0.0.1", 0), **quiet) as service:
@@ -99,12 +99,12 @@ def _measure(node: Node) -> None:
     index = node.quarantine.index
     assert index is not None
     with _timed("the newest page, without the index"):
-        node.quarantine.search()
+        node.quarantine.search(consistency="local")
     with _timed("build the index"):
         while not index.catch_up():
             time.sleep(0.5)
     with _timed("the newest page"):
-        node.quarantine.search()
+        node.quarantine.search(consistency="local")
     _search(node, recipient="user7@example.org")
     _search(node, sender="news7@shop.example")
     _search(node, address="nobody@example.org")

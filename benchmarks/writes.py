@@ -80,7 +80,7 @@ class Tally:
 def _worker_of_three_nodes(directory: Path) -> Iterator[Worker]:
     """Form a cluster in child processes, and yield a worker of its first node."""
     address = example.create_cluster(directory)
-    with ServiceProcess(directory / example.FIRST, policy=None, nameservers="none") as service:
+    with ServiceProcess(directory / example.FIRST, nameservers="none") as service:
         client = Client(directory / example.FIRST)
 
         def invite(name: str) -> str:

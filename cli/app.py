@@ -18,7 +18,7 @@ import click
 
 from raftcluster.cli.app_module import import_app_module, is_path
 from raftcluster.cli.common import VariableOption, data_directory, progress
-from raftcluster.errors import Rejected
+from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.system.launcher import Launcher
 from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
@@ -85,7 +85,7 @@ def _load_service_app(keys: tuple[str, ...]) -> dict[str, Any]:
         app = os.path.join(os.sep, app)  # The service's working directory is /, not ours.
     try:
         return load_app(app, *keys)
-    except (Rejected, OSError, ValueError) as error:
+    except (RaftclusterError, OSError, ValueError) as error:
         # The service may run with different permissions or a different PYTHONPATH. A command that needs the classes
         # will report that they are missing.
         progress(f"warning: continuing without the service's program {app!r}: {error}")

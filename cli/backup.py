@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, redirect_stdout, suppress
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import asdict
 from functools import partial
 from itertools import chain, islice
@@ -34,7 +34,6 @@ from raftcluster.cli.common import (
     terminal_progress,
 )
 from raftcluster.internal import limits
-from raftcluster.internal.system.file_status import path_within
 
 file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
 HELD_MESSAGES = "held messages"
@@ -65,7 +64,10 @@ def backup() -> None:
     help="Back up this node's copy of the data, which may be out of date. Works without a quorum.",
 )
 @click.option(
-    "--with-mail", is_flag=True, help="Include the held messages. Any that this host lacks are fetched from others."
+    "--with-mail/--without-mail",
+    default=True,
+    show_default=True,
+    help="Include the held messages. Any that this host lacks are fetched from others.",
 )
 def write(file: Path, local: bool, with_mail: bool) -> None:
     """Write a backup of the replicated state to FILE.
@@ -74,14 +76,14 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     contains all replicated data, such as the configuration, the greylist and the members, but no private keys. It is
     not encrypted, and is readable only by its owner.
 
-    For held mail, the backup contains only the envelopes unless you give --with-mail. If no host can supply one of the
-    messages, the backup is written without it, and the exit code is 19.
+    If no host can supply one of the held messages, the backup is written without it, and the exit code is 19. With
+    --without-mail, it contains only their envelopes, and a restored cluster cannot release them.
     """
     if str(file) != "-":
-        _warn_about_location(file)
         found = full_control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
         output.result(found, _show_summary)
-        _warn_about_omitted_mail(found)
+        if with_mail:
+            _warn_about_omitted_mail(found)
         return
     if output.is_json() or sys.stdout.isatty():
         raise click.UsageError("a backup cannot be written to a terminal, or to standard output with --json")
@@ -96,24 +98,6 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
         raise raftcluster.Refusal(
             f"standard output: {error.strerror}", remedy="the backup is truncated; try again"
         ) from error
-    if not with_mail:
-        _warn_about_held_mail("`backup --with-mail`")
-
-
-def _warn_about_location(target: Path) -> None:
-    """Warn if `target`, a backup or a folder for backups, would be lost along with the node."""
-    if path_within(target, data_directory()) is not None:
-        progress(
-            f"warning: {target} is inside the data directory, so `destroy` deletes it along with the node; "
-            f"keep backups outside {data_directory()}"
-        )
-
-
-def _warn_about_held_mail(remedy: str) -> None:
-    """Warn that the backup omits held mail, if the node holds any. `remedy` is the command that would include it."""
-    with suppress(raftcluster.RaftclusterError):  # A cluster without mail has no quarantine.
-        if count := full_control().quarantine.usage()["messages"]:
-            progress(_without_mail(count, remedy))
 
 
 def _warn_about_omitted_mail(found: dict[str, Any]) -> None:
@@ -125,16 +109,9 @@ def _warn_about_omitted_mail(found: dict[str, Any]) -> None:
     held = found["files"].get(HELD_MESSAGES)
     if held is None:
         if count:
-            progress(_without_mail(count, "`backup --with-mail`"))
+            progress(f"warning: held mail is not in the backup, only its envelopes (messages: {count})")
     elif others := count - held["saved"] - held["removed"] - held["missing"]:
         progress(f"warning: the backup omits held messages that an embedding program stores itself: {others}")
-
-
-def _without_mail(count: int, remedy: str) -> str:
-    return (
-        f"warning: held mail is not in the backup, only its envelopes (messages: {count}); "
-        f"a restored cluster cannot release it, unless the backup is made by {remedy}"
-    )
 
 
 def _describe_missing(summary: raftcluster.backup.Summary) -> str:
@@ -166,7 +143,7 @@ def _backup_path(file: Path) -> Iterator[Path]:
 def verify(file: Path) -> None:
     """Verify the backup FILE and show its contents. No running node is needed. FILE may be - for standard input.
 
-    The exit code is 19 if the file was written with --with-mail but is missing some held messages.
+    The exit code is 19 if the file lacks some held messages, unless it was written with --without-mail.
     """
     with _backup_path(file) as stored:
         summary = raftcluster.backup.verify(stored)
@@ -182,7 +159,7 @@ def verify(file: Path) -> None:
 @click.option("--every", type=Duration(), help="Interval between backups.", show_default="as before, or 1d")
 @click.option("--keep", type=int, help="Number of backups to keep.", show_default="as before, or 7")
 @click.option(
-    "--with-mail/--without-mail", default=None, help="Include the held messages.", show_default="as before, or without"
+    "--with-mail/--without-mail", default=None, help="Include the held messages.", show_default="as before, or with"
 )
 @click.option("--off", is_flag=True, help="Cancel the schedule. Existing backups are kept.")
 def schedule(folder: Path | None, every: float | None, keep: int | None, with_mail: bool | None, off: bool) -> None:
@@ -204,14 +181,11 @@ def schedule(folder: Path | None, every: float | None, keep: int | None, with_ma
     if changes:
         found = dict(control().backups.schedule(**{name: found[name] for name in given if name in found} | changes))
     output.result(found, _show_schedule if found else "this node has no backup schedule")
-    if found:
-        _warn_about_location(Path(found["folder"]))
-    if found and not found.get("with_mail"):
-        _warn_about_held_mail("`backup schedule --with-mail`")
 
 
 def _show_schedule(found: dict[str, Any]) -> None:
     shown = {**found, "every": f"{found['every'] / 3600:.4g} h", "next": output.moment(int(1000 * found["next"]))}
+    shown["without_mail"] = not shown.pop("with_mail")
     output.facts({name: value for name, value in shown.items() if value})
 
 

@@ -17,7 +17,7 @@ from raftcluster.cli.app import app_option, how_to_start, load_app
 from raftcluster.cli.cluster import node_options, realm_option
 from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
 from raftcluster.cli.members import observer_option
-from raftcluster.errors import InProgress, NotRunning, Rejected, Unavailable
+from raftcluster.errors import InProgress, NotRunning, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 
@@ -95,7 +95,7 @@ def _start(exclude: tuple[str, ...], reason: str, seconds: float) -> int:
     while True:
         try:
             return control().certs.rotate(exclude=exclude, reason=reason, author=author())
-        except Rejected as error:
+        except TryAgain as error:
             if error.code != "generation-under-way" or time.monotonic() >= end:
                 raise
             progress(f"waiting: {error.message}")
@@ -111,7 +111,9 @@ def _wait(certificates: Any, number: int) -> None:
         except NotRunning as error:
             text = f"generation {number} has begun, but {error.message}"
             raise InProgress(text, subject=error.subject, remedy="see raftcluster certs on another member") from error
-        except Unavailable:
+        except TryAgain:  # The generation was aborted.
+            raise
+        except (InProgress, Unavailable):
             with suppress(Unavailable):
                 text = certificates.progress(number)
                 if text not in (last, f"generation {number}: in force"):

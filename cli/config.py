@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, BinaryIO
 
 import click
@@ -23,6 +22,7 @@ from raftcluster.cli.common import (
     data_directory,
     full_control,
     if_needed_option,
+    note_older_changes,
     progress,
     reason_option,
     until_interrupted,
@@ -30,7 +30,8 @@ from raftcluster.cli.common import (
 from raftcluster.config import limits as config_limits
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import plain_name, read_limited, to_switch, to_text
+from raftcluster.internal.arguments import plain_name, read_limited, to_switch
+from raftcluster.internal.text_files import to_text
 
 _GAP = r"(?>(?:\s|(?:#|//).*\n|/\*(?s:.*?)\*/)*)"
 _QUOTE = "[\"'\u201c\u201e]"
@@ -150,8 +151,8 @@ def set_(
     except that a malformed JSON object or list is rejected. If `config schema` lists the key as a string or a boolean,
     VALUE is parsed as that type.
 
-    A file may be encoded in UTF-8, UTF-16 or Windows-1252. The maximum size is 1 MiB for a value, and 4 MiB for its
-    file.
+    A file must be in UTF-8, or in UTF-16 with a byte order mark. The maximum size is 1 MiB for a value, and 4 MiB for
+    its file.
     """
     if (value is None) == (file is None):
         raise click.UsageError("give either VALUE or --file")
@@ -165,14 +166,14 @@ def set_(
             output.no_change({"key": key}, f"{key} already has that value")
             return
         if is_local:
-            core_control().config.set_local(key, parsed)
+            core_control().config.local.set(key, parsed)
             output.change({"key": key}, f"{key} set on this node")
             return
         revision = core_control().config.set(
             key, parsed, node=node, reason=reason, author=author(), expect_revision=expect_revision
         )
-    except FrameError as error:
-        if error.subject != "frame":
+    except raftcluster.Rejected as error:
+        if error.code != FrameError.code:
             raise
         fault = f"{name} is too large, or has an integer of more than 64 bits or invalid text"
         raise raftcluster.Rejected(fault, subject=name, remedy=_VALUE_LIMIT) from error
@@ -198,18 +199,7 @@ def _to_registered_type(key: str, text: str, parsed: Any) -> Any:
 
 
 def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
-    content = read_limited(file, limits.CARRIED_BYTES, _VALUE_LIMIT)
-    with suppress(UnicodeDecodeError):
-        verbatim = content.decode("utf-8-sig")
-        return verbatim if is_verbatim else to_text(content)
-    text = to_text(content)
-    if not text or "\0" in text or "\ufffd" in text:
-        raise raftcluster.Rejected(
-            f"{name} does not contain text in a known encoding", subject=name, remedy="save it as UTF-8"
-        )
-    if b"\0" not in content:
-        progress(f"{name} is not UTF-8 and was read as Windows-1252; check the value with `config get`")
-    return text
+    return to_text(read_limited(file, limits.CARRIED_BYTES, _VALUE_LIMIT), name, is_verbatim=is_verbatim)
 
 
 def _parse(text: str, name: str) -> Any:
@@ -239,7 +229,7 @@ def _parse(text: str, name: str) -> Any:
 def delete(key: str, node: str | None, is_local: bool, reason: str) -> None:
     """Unset KEY on every node. Its history is kept."""
     if is_local:
-        core_control().config.delete_local(key)
+        core_control().config.local.delete(key)
         output.result({"key": key}, f"{key} unset on this node")
         return
     revision = core_control().config.delete(key, node=node, reason=reason, author=author())
@@ -264,10 +254,11 @@ def history(key: str) -> None:
 def log(prefix: str, limit: int, before: int | None) -> None:
     """Show recent changes to keys that start with PREFIX."""
     columns = ("revision", "time", "author", "node", "key", "value", "reason")
-    output.result(
-        core_control().config.log(prefix, limit=limit, before=before),
-        lambda found: output.records(*columns)([{**each, "value": _text(each)} for each in found]),
-    )
+    changes = core_control().config.log(prefix, limit=limit, before=before)
+    output.result(changes, lambda found: output.records(*columns)([{**each, "value": _text(each)} for each in found]))
+    # A revision is never split, so the number of changes does not tell whether there are more.
+    if len(changes) >= limit and core_control().config.log(prefix, limit=1, before=changes[-1]["revision"]):
+        note_older_changes()
 
 
 @config.command()
@@ -312,7 +303,8 @@ def rollback(moment: float, prefix: str, reason: str) -> None:
     """Restore the configuration as it was at MOMENT. MOMENT is a revision or a local time. The change is atomic."""
     revision = core_control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
     if prefix and not revision and not core_control().config.keys(prefix):
-        progress(f"warning: no key begins with {prefix} (see `config keys`; for a shared file use `files rollback`)")
+        remedy = "see `config keys`; for a shared file use `files rollback`"
+        raise raftcluster.Rejected(f"no key begins with {prefix}", subject=prefix, remedy=remedy)
     output.result(
         {"revision": revision}, f"rolled back, revision {revision}" if revision else "nothing has changed since"
     )

@@ -12,7 +12,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
 from raftcluster.cli.destroy_plan import cluster_plan
-from raftcluster.errors import NotRunning, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import NotRunning, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.system.launcher import this_host_command
@@ -95,7 +95,7 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
         event_id = control().destroy(
             name, every_node=every_node, keep_software=keep_software, reason=reason, author=author()
         )
-    except (Rejected, Unavailable, OutcomeUnknown) as error:
+    except RaftclusterError as error:
         # Another `destroy` may have taken the node away in the meantime.
         if earlier := host_teardown.finish_destruction(directory, name):
             _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
@@ -165,6 +165,6 @@ def _wait_for_removal() -> None:
 def _carry_option(advice: str, keep_software: bool) -> str:
     """If the operator wants to keep the program, add that option to each `destroy --this-host` in `advice`.
 
-    The text is edited here, because much of it comes from the node, which may run an older version.
+    The text is edited here, because much of it comes from the node, which does not know of the option.
     """
     return advice.replace("destroy --this-host", "destroy --this-host --keep-software") if keep_software else advice

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import wraps
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import click
 from click.shell_completion import CompletionItem
@@ -14,8 +14,9 @@ from click.shell_completion import CompletionItem
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, F, data_directory, fail, options, progress
-from raftcluster.internal.arguments import read_limited, to_text
+from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.text_files import to_text
 
 HOST_LIST_BYTES: Final = 1 * MIB
 """Maximum size of a file of host names."""
@@ -93,13 +94,7 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
 
         wanted = raftcluster.Wanted(
             [each for each in hosts if each != "-"],
-            [
-                (
-                    to_text(read_limited(file, HOST_LIST_BYTES, "give host names")),
-                    getattr(file, "name", "<stdin>"),
-                )
-                for file in (*files, *([sys.stdin.buffer] if "-" in hosts else []))
-            ],
+            [_host_list(file) for file in (*files, *([sys.stdin.buffer] if "-" in hosts else []))],
             autodetect,
             agree,
             providers,
@@ -252,3 +247,9 @@ def _is_confirmed(found: raftcluster.Survey) -> bool:
         progress(f"no hosts were selected; to use {names}, add --yes")
         return False
     return click.confirm(f"Use {names}?", err=True)
+
+
+def _host_list(file: IO[bytes]) -> tuple[str, str]:
+    """Return the text and the name of a file that lists hosts."""
+    name = getattr(file, "name", "<stdin>")
+    return to_text(read_limited(file, HOST_LIST_BYTES, "give host names"), name), name

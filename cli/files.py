@@ -17,6 +17,7 @@ from raftcluster.cli.common import (
     author,
     fail,
     full_control,
+    note_older_changes,
     options,
     progress,
     reason_option,
@@ -26,6 +27,8 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name, read_limited
 from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.files import limits as files_limits
+from raftcluster.mail.files.content import pack
+from raftcluster.mail.files.source import describe_doubts, prepare
 
 _MAX_WARNINGS = 10
 """Maximum number of suspicious lines to warn about per change."""
@@ -172,13 +175,16 @@ def remove(name: str, **how: Any) -> None:
 
 @files.command()
 @click.argument("name", default="")
-@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Number of changes.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Number of changes.")
 def log(name: str, limit: int) -> None:
     """Show who changed the shared tables, when and why.
 
     With NAME, only changes to that file are shown. A change without a size is a removal.
     """
-    output.result(full_control().files.log(name, limit=limit), _show_files)
+    found = full_control().files.log(name, limit=limit + 1)
+    output.result(found[:limit], _show_files)
+    if len(found) > limit:
+        note_older_changes()
 
 
 @files.command()
@@ -200,7 +206,7 @@ def rollback(moment: float, name: str, reason: str, wait: float) -> None:
 
 def _read(name: str, file: BinaryIO, *, force: bool) -> str:
     content = read_limited(file, files_limits.FILE_BYTES, "split it: Postfix accepts a list of tables")
-    return full_control().files.prepare(name, content, force=force)
+    return prepare(name, content, force=force, saved_as=getattr(file, "name", "<stdin>"))
 
 
 def _stored_text(name: str, node: str | None, revision: int | None = None) -> str:
@@ -216,8 +222,8 @@ def _stored_text(name: str, node: str | None, revision: int | None = None) -> st
 def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, Any]:
     remote = full_control(timeout=2 * files_limits.POSTMAP_SECONDS).files
     given = {key: how[key] for key in ("node", "force", "reason")}
-    change = dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
-    doubts = remote.describe_doubts(name, text)
+    change = dict(remote.put(name, pack(name, text), author=author(), **given, **more))
+    doubts = describe_doubts(name, text)
     for doubt in doubts[:_MAX_WARNINGS]:
         progress(f"warning: {doubt}")
     if len(doubts) > _MAX_WARNINGS:
@@ -265,7 +271,7 @@ def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored")
 def _folder_cells(host: dict[str, Any], stored: list[dict[str, Any]]) -> list[object]:
     folder = host["files"]
     if not folder:
-        return [None, "no folder" if host["state"] in ("up", "older") else "down", None]
+        return [None, "no folder" if host["state"] == "up" else "down", None]
     own = {each["name"]: each["revision"] for each in stored if each["node"] in (None, host["node"])}
     state = "late" if folder["revision"] < max(own.values(), default=0) else "up to date"
     notes = dict.fromkeys([*folder["problems"].values(), *folder["warnings"].values()])

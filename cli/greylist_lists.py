@@ -180,14 +180,20 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
     Each FILE is a postgrey or sqlgrey list, a list of networks, or a Postfix table. Each file is imported as a single
     change on all nodes. A file is limited to 32 MiB, a million lines and 250,000 entries.
 
-    Shows each line that is not imported, with the reason. Also shows lines that match different mail here than in the
-    program they come from. With --json, prints one line per file.
+    Shows each line that is not imported, with the reason, and then exits with 12. Also shows lines that match different
+    mail here than in the program they come from. With --json, prints one line per file.
     """
     if len({how["name"] or path.name for path in paths}) < len(paths):
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
 
+    incomplete: set[Path] = set()
+
     def load(path: Path) -> None:
-        report = full_control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
+        try:
+            report = full_control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
+        except raftcluster.Incomplete as error:  # The other files are still imported.
+            report = error.result
+            incomplete.add(path)
         output.result(report, partial(_show_import, how["dry_run"]))
 
     imported = {path: _file_signature(path) for path in paths}
@@ -196,6 +202,8 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
     if watch:
         until_interrupted()
         _watch(imported, load)
+    elif incomplete:
+        click.get_current_context().exit(raftcluster.Incomplete.exit_code)
 
 
 def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
@@ -237,7 +245,7 @@ def _watch(imported: dict[Path, object], load: Callable[[Path], None]) -> None:
                 if errors.get(path) != error.code:
                     progress(f"warning: {error}")
                 errors[path] = error.code
-                if error.code != Rejected.code:  # The file is not at fault, so retry.
+                if type(error) is not Rejected or error.code != Rejected.code:  # The file is not at fault, so retry.
                     continue
             imported[path], errors[path] = stamp, ""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import click
@@ -40,7 +41,8 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     """Import the data and options of another greylister.
 
     The other greylister's records, whitelists and options are only read, so it may keep running. Prints the differences
-    between the two greylisters, and the lines for Postfix's main.cf. Running this twice is harmless.
+    between the two greylisters, and the lines for Postfix's main.cf. Running this twice is harmless. If an item
+    is not imported, the exit code is 12.
 
     Without SOURCE, the other greylister's database on this host is read. For postgrey, SOURCE is a database directory
     or the output of db_dump. For sqlgrey, it is an SQLite file or an SQL dump. For rspamd, it is dump.rdb or
@@ -53,10 +55,15 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     if not status.get("mail", True):  # Fail before reading the other greylister's records.
         raise without_mail(status["cluster"], "greylist")
     restriction = status.get("postfix_line")
-    found = raftcluster.move_in(
-        client.greylist, predecessor, *sources, restriction=restriction, author=author(), **options
-    )
-    output.result(found, lambda found: _show(found, has_policy_server=bool(restriction)))
+    show = partial(_show, has_policy_server=bool(restriction))
+    try:
+        found = raftcluster.move_in(
+            client.greylist, predecessor, *sources, restriction=restriction, author=author(), **options
+        )
+    except raftcluster.Incomplete as error:
+        output.result(error.result, show)
+        click.get_current_context().exit(error.exit_code)
+    output.result(found, show)
 
 
 def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:

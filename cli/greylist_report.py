@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import stat
 import time
 from contextlib import nullcontext
 from functools import partial
-from pathlib import Path
 
 import click
 
@@ -27,7 +28,7 @@ PERIOD_SECONDS = 7 * 86_400
     is_flag=False,
     flag_value="-",
     metavar="[FILE]",
-    help="Write an HTML page with plots to FILE, or without FILE to standard output.",
+    help="Write an HTML page with plots to FILE, which only you can read, or without FILE to standard output.",
 )
 @click.pass_context
 def report(
@@ -55,7 +56,7 @@ def report(
         output.echo(raftcluster.report_html(found))
     else:
         try:
-            Path(html).write_text(raftcluster.report_html(found), encoding="ascii")
+            _write_private(html, raftcluster.report_html(found))
         except OSError as error:
             raise click.BadParameter(f"cannot write {html}: {error.strerror}", param_hint="--html") from error
         output.result(found, f"The report was written to {html}")
@@ -63,6 +64,15 @@ def report(
         progress(f"warning: {warning}")
     if found["silent"]:
         ctx.exit(raftcluster.Unavailable.exit_code)
+
+
+def _write_private(path: str, text: str) -> None:
+    """Write a file that only its owner can read, also if it replaces one that others could. Raises `OSError`."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "w", encoding="ascii") as file:
+        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):  # A device such as /dev/stdout keeps its mode.
+            os.fchmod(file.fileno(), 0o600)
+            file.truncate()
+        file.write(text)
 
 
 def _print(found: raftcluster.GreylistReport) -> None:

@@ -17,4 +17,4 @@ def lease() -> None:
 def list_() -> None:
     """List the leases with their holders and fencing tokens."""
     columns = ("name", "node", "token", "since", "expires", "released")
-    output.result(core_control().lease.list(), output.records(*columns))
+    output.result(core_control().lease.list(consistency="local"), output.records(*columns))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -30,7 +30,6 @@ from raftcluster.cli.common import (
 )
 from raftcluster.errors import NotRunning, RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name
-from raftcluster.internal.limits import INVITED_ADDRESSES
 
 observer_option = click.option(
     "--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes."
@@ -54,27 +53,7 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, re
     invited = control().members.invite(
         name, ttl, addresses=addresses, observer=observer, reason=reason, author=author()
     )
-    _warn_of_omitted_addresses(invited, addresses)
     output.result(invited, _show_invitation)
-
-
-def _warn_of_omitted_addresses(invited: IssuedInvitationDict, given: Sequence[str]) -> None:
-    """Warn if the invitation has no room for some of the `given` addresses, or for those that the node looked up."""
-    admitted: list[str] = []
-    with suppress(RaftclusterError):  # The token is valid either way.
-        admitted = next(
-            (row["addresses"] for row in control().tokens.list() if row["token_id"] in invited["token"]), []
-        )
-    if len(admitted) < INVITED_ADDRESSES:
-        return
-    omitted = [each for each in given if each not in admitted]
-    if not given:
-        omitted = [f"any further addresses of {invited['name']}"]
-    if omitted:
-        progress(
-            f"warning: an invitation has at most {INVITED_ADDRESSES} addresses; not admitted: {', '.join(omitted)} "
-            "(if the host connects from such an address, invite it again with only that --address)"
-        )
 
 
 def _show_invitation(invited: IssuedInvitationDict) -> None:
@@ -234,7 +213,6 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
         text = f"no change: {error.message}"
         output.result({"name": error.subject, "token": None}, lambda _: output.echo(text, err=True))
     else:
-        _warn_of_omitted_addresses(invited, addresses)
         output.result(invited, partial(_show_replacement, old))
         if may_miss_it:
             _warn_of_missed_removal(old)

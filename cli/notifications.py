@@ -18,7 +18,8 @@ def notifications() -> None:
 def list_(everything: bool) -> None:
     """List unacknowledged notifications, oldest first."""
     columns = ("position", "severity", "text", "node", "repeats")
-    output.result(core_control().notifications.list(acknowledged=everything), output.records(*columns))
+    found = core_control().notifications.list(acknowledged=everything, consistency="local")
+    output.result(found, output.records(*columns))
 
 
 @notifications.command()
@@ -63,7 +64,7 @@ def follow(since: int | None, consumer: str | None, batch: int) -> None:
     consumer's name. --since applies only to a consumer that has no stored position yet.
     """
     until_interrupted()
-    for each in core_control().notifications.follow(since, consumer=consumer, batch=batch):
+    for each in core_control().notifications.subscribe(consumer, since=since, batch=batch):
         output.result(each, f"{each['position']}  {each['severity']}  {each['node']}  {output.text(each['text'])}")
 
 

@@ -24,7 +24,7 @@ from raftcluster.cli.common import (
     progress,
     reason_option,
 )
-from raftcluster.errors import OutcomeUnknown, Rejected
+from raftcluster.errors import Incomplete, OutcomeUnknown, Rejected
 from raftcluster.mail.quarantine import upkeep
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -115,6 +115,8 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
     if claimed:
         progress(f"left out, because they are being released: {', '.join(claimed)}")
     output.result({"discarded": discarded, "claimed": claimed, "shared": shared}, f"discarded {_messages(discarded)}")
+    if claimed:
+        click.get_current_context().exit(Incomplete.exit_code)
 
 
 def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, yes: bool) -> None:
@@ -130,7 +132,11 @@ def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, ye
         _confirm(f"release {_messages(len(ids))} to {recipient or 'all recipients that are still waiting'}", yes)
     outcomes = []
     for ident in ids:
-        for each in quarantine.release_many([ident], recipient=recipient, malware=malware, author=author()):
+        try:
+            released = quarantine.release_many([ident], recipient=recipient, malware=malware, author=author())
+        except Incomplete as error:
+            released = error.result
+        for each in released:
             outcomes.append({**each, "address": each["address"].decode("utf-8", "backslashreplace")})
             if not output.is_json():
                 output.echo(output.text(_outcome_line(outcomes[-1])))
@@ -141,6 +147,8 @@ def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, ye
     output.result({"outcomes": outcomes, "malware": infected}, summary)
     if counts["unknown"] or counts["failed"]:
         click.get_current_context().exit(OutcomeUnknown.exit_code if counts["unknown"] else Rejected.exit_code)
+    if counts["malware"]:
+        click.get_current_context().exit(Incomplete.exit_code)
 
 
 def _outcome_line(outcome: Mapping[str, Any]) -> str:

@@ -10,7 +10,16 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Since, control, data_directory, full_control, progress, until_interrupted
+from raftcluster.cli.common import (
+    Command,
+    Since,
+    control,
+    data_directory,
+    full_control,
+    note_older_changes,
+    progress,
+    until_interrupted,
+)
 from raftcluster.cli.mail_arguments import to_client, to_mailbox
 from raftcluster.internal.system.directory_owner import as_reader
 
@@ -35,14 +44,17 @@ def events(names: tuple[str, ...]) -> None:
 
 
 @click.command(cls=Command)
-@click.option("--limit", type=click.IntRange(1, 1_000), default=100, show_default=True, help="Number of changes.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Number of changes.")
 def audit(limit: int) -> None:
     """Show the latest changes, with author and reason.
 
     The audit trail covers the configuration, the greylist, the quarantine, the members and the certificates. For older
     changes, and for those of destroyed clusters, use `raftcluster events`.
     """
-    output.result(control().audit(limit), output.records(*AUDIT_COLUMNS))
+    found = control().audit(limit + 1)
+    output.result(found[:limit], output.records(*AUDIT_COLUMNS))
+    if len(found) > limit:
+        note_older_changes()
 
 
 @click.command(cls=Command)

@@ -6,7 +6,7 @@ import logging
 import os
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,12 +21,12 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.errors import Rejected
-from raftcluster.internal.system.directory_owner import other_owner, refuse_foreign_links
+from raftcluster.internal.system.directory_owner import refuse_foreign_links
+from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.internal.system.variables import without_comment
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
-_STANDARD_ERROR = 2
 _SECTIONS = {
     "Common options": "--policy --web --alarm-command --app",
     "Mail": "--files --quarantine --release --quarantine-size --deadline --nameserver",
@@ -279,31 +279,14 @@ def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:
 
     Logging must be configured already.
     """
-    _fill_closed_streams()
+    fill_closed_streams()  # The application's modules may open files.
     if not logging.root.isEnabledFor(logging.DEBUG):
         # Tornado logs every handshake that a browser aborts over an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
-    if other_owner(directory):
-        refuse_foreign_links(directory)
-        logging.getLogger("raftcluster.service").warning(
-            "the node runs as root, but %s belongs to another user, who can make it write to any file; "
-            "run the node as that user, or give the directory to root",
-            directory,
-        )
+    refuse_foreign_links(directory)
     # Unlike other commands, `serve` does not fall back to the service's settings file.
     return {} if app is None else load_app(app)
-
-
-def _fill_closed_streams() -> None:
-    """Open /dev/null in place of each closed standard stream.
-
-    Otherwise the node's files would get those descriptors, and whatever C code prints would overwrite the Raft log.
-    """
-    with suppress(OSError):  # A chroot may lack the device, and that is no reason not to start.
-        while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STANDARD_ERROR:
-            os.set_inheritable(descriptor, True)
-        os.close(descriptor)
 
 
 def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:

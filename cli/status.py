@@ -58,11 +58,11 @@ def _alarm_texts(status: NodeStatus) -> dict[str, str]:
     `next_step` that has a command or concerns a different problem, the remedies of the members' alarms are omitted, so
     that the operator does not get conflicting advice.
     """
-    alarms = raftcluster.NodeHealth.from_status(status).alarms if "cluster_alarms" in status else ()
+    alarms = raftcluster.NodeHealth.from_status(status).alarms
     codes = {each.code for each in alarms}
     new = {code: text for code, text in status["alarms"].items() if code not in codes}
     step = status.get("next_step")
-    has_other_advice = step is not None and (bool(step["command"]) or step.get("code") not in (None, *codes))
+    has_other_advice = step is not None and (bool(step["command"]) or step["code"] not in codes)
     return {each.title: each.text if has_other_advice else str(each) for each in alarms} | new
 
 
@@ -72,7 +72,7 @@ def _member_table(status: NodeStatus) -> list[dict[str, output.Cell]]:
     has_own_product = any(row["product"].partition("/")[0] != "raftcluster" for row in rows)
     return [
         _member_cells(row, row["name"] in status.get("arbiters", ()))
-        | ({"raftcluster": row.get("version")} if has_own_product else {})
+        | ({"raftcluster": row["version"]} if has_own_product else {})
         for row in rows
     ]
 

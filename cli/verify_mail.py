@@ -21,7 +21,7 @@ _KINDS: Final = {
 def warn_of_unchecked_mail(report: Mapping[str, Any]) -> None:
     """Print a warning if the cluster has held mail, but `verify` did not check the message files."""
     if "held_mail" not in report and any(each["table"] == _TABLE and each["rows"] for each in report["tables"]):
-        progress("the files of held mail are not checked: that needs a running node of version 0.4 or later")
+        progress("the files of held mail are not checked: that needs a running node")
 
 
 def show_held_mail(mail: Mapping[str, Any]) -> None:

@@ -21,7 +21,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).parents[1]))
 
 from docs.generators import man_pages, reference
-from docs.site import contents, redirects
+from docs.site import contents
 from raftcluster import native
 from raftcluster.cli.main import main
 from raftcluster.errors import Refusal
@@ -105,7 +105,7 @@ def _fill(tree: Path, pushed: Artefact) -> None:
 
 
 def _add_documents(tree: Path, pushed: Artefact) -> None:
-    """Add the manual, its redirects and the man pages.
+    """Add the manual and the man pages.
 
     The manual keeps its paths and is not compressed, so its links work, and so do the paths that messages name.
     """
@@ -121,8 +121,6 @@ def _add_documents(tree: Path, pushed: Artefact) -> None:
             _write(docs / path, contents.markdown(path))
         else:
             _write(docs / path, (ROOT / path).read_bytes())
-    for path, text in redirects.pages().items():
-        _write(docs / path, text)
     for name, text in man_pages.pages(main, datetime.fromtimestamp(int(EPOCH), UTC).date()).items():
         _write(tree / "usr/share/man/man1" / f"{name}.gz", text)
 

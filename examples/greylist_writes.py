@@ -121,7 +121,7 @@ def other_nodes(directory: Path, address: str, invite: Callable[[str], str]) -> 
     with ExitStack() as members:
         for name in OTHERS:
             raftcluster.join(directory / name, address=address, token=invite(name), node=name, listen=free_address())
-            members.enter_context(ServiceProcess(directory / name, policy=None, nameservers="none"))
+            members.enter_context(ServiceProcess(directory / name, nameservers="none"))
         # Until the new members vote, a write would wait for fewer disks.
         deadline = time.monotonic() + JOIN_SECONDS
         while len(Client(directory / OTHERS[0]).status()["voters"]) < 3:

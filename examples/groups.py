@@ -61,8 +61,8 @@ def members(tables: ReadTables, group: str) -> list[str]:
     return [key[len(start) :].decode() for key, _ in tables.scan("members", start, start + b"\xff", limit=MEMBERS)]
 
 
-def show(node: Node, group: str, consistency: Consistency = "local") -> list[str]:
-    """As this node has applied it, or `linearizable`."""
+def show(node: Node, group: str, consistency: Consistency = "linearizable") -> list[str]:
+    """The group after every acknowledged change. With `local`, as this node has it, even without a quorum."""
     return node.query("groups", lambda tables, _: members(tables, group), consistency=consistency)
 
 

@@ -112,7 +112,7 @@ def main(context: click.Context, directory: Path) -> None:
 @click.pass_obj
 def serve(directory: Path, port: int, workers: int) -> None:
     """Run the node and the workers until SIGTERM."""
-    service = raftcluster.Service(directory, machines=[Recipients()], policy=None, workers=directory / SOCKET)
+    service = raftcluster.Service(directory, machines=[Recipients()], workers=directory / SOCKET)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
     spawn = multiprocessing.get_context("spawn")  # A fork would inherit locks that the node's threads hold.

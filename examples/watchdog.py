@@ -16,7 +16,7 @@ MOST_JOBS = 100
 
 
 class JobRefused(Rejected):
-    """The job cannot be watched. Unlike other kinds of `Rejected`, this never means that the node is down."""
+    """The job cannot be watched."""
 
     code = "job-refused"
 

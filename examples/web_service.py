@@ -96,7 +96,7 @@ class Shop:
 
     async def take_stock(self) -> None:
         """Have the warehouse take stock, as soon as no other request does so on any host."""
-        lock = self.node.lease("stocktaking", seconds=self.takeover_seconds, wait=LOCK_WAIT_SECONDS, strict=True)
+        lock = self.node.lease("stocktaking", seconds=self.takeover_seconds, wait=LOCK_WAIT_SECONDS)
         async with lock:
             await self.ask_warehouse("/stocktakings", {"token": lock.token}, seconds=lock.seconds_left)
 
@@ -153,7 +153,7 @@ def create_app(shop: Shop) -> FastAPI:
 
     @app.exception_handler(RaftclusterError)
     async def answer_error(request: Request, error: RaftclusterError) -> JSONResponse:
-        """Have the client try again. Even a `Rejected` may only mean that the cluster is not ready."""
+        """Have the client try again after any error that its route has not answered."""
         return JSONResponse({"detail": str(error)}, status_code=503)
 
     return app

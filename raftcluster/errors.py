@@ -1,22 +1,18 @@
-"""The library's errors. The class of an error indicates whether the command was applied.
+"""The library's errors. The class of an error tells whether the call was applied, and what to do next.
 
-* `Unavailable`: It was not applied, and a retry is safe.
+* `Rejected`: It was not applied, because of what it asks. This is the cluster's answer to the request.
+* `Unavailable`: It was not applied, because of a passing state of the cluster or of a host. A retry is safe.
+* `Refusal`: It was not applied, because of the environment, such as a directory, a port, a certificate or a disk.
 * `OutcomeUnknown`: It may have been applied. Retry with the same request id, or read the state to find out.
-* `Rejected`: It was refused, and not applied. Unless the error is a `TryAgain`, a retry will be refused too.
+* `InProgress`: It was applied, and the cluster is still carrying it out.
 
-Three subclasses are exceptions to the rule of their base class, so catch them first:
-
-* `InProgress`, an `Unavailable`: It was committed, and the cluster is still carrying it out.
-* `TryAgain`, a `Rejected`: It was not applied, but may succeed later.
-* `NotRunning`, both a `Rejected` and an `Unavailable`: It was not sent, and may succeed once the node has started.
-
-So `except Rejected` also catches an outage. For a permanent answer, catch a subclass that your own command raises.
-
-A `Refusal` is a kind of `Rejected` caused by the environment, such as a directory, a port, a certificate or a disk. An
-error's `subject` names what it is about, and its `remedy` suggests a fix.
+No error belongs to two of these classes, and what a class says holds for all its subclasses. An error's `subject` names
+what it is about, and its `remedy` suggests a fix.
 """
 
 from __future__ import annotations
+
+from typing import Any
 
 SAME_ID = "ask again with the same request id"
 """The standard remedy for an `OutcomeUnknown`. Do not reword it: released CLIs look for this text and replace it."""
@@ -54,13 +50,13 @@ class RaftclusterError(Exception):
 
 
 class Unavailable(RaftclusterError):
-    """The command was not applied. A retry is safe, on this node or another."""
+    """A passing state kept the command from being applied. A retry is safe, on this node or another."""
 
     code = "unavailable"
     exit_code = 5
 
 
-class InProgress(Unavailable):
+class InProgress(RaftclusterError):
     """The change was committed, but did not finish within the wait. It is safe to run the command again."""
 
     code = "in-progress"
@@ -74,27 +70,39 @@ class OutcomeUnknown(RaftclusterError):
     exit_code = 6
 
 
+class Incomplete(RaftclusterError):
+    """A part of the work was not done, and the rest stays in effect. The message says what is missing."""
+
+    code = "incomplete"
+    exit_code = 12
+
+    result: Any = None
+    """The report that the call would have returned, if its documentation says so."""
+
+
 class Rejected(RaftclusterError):
-    """The command was refused, and not applied. Unless the error is a `TryAgain`, a retry will be refused too."""
+    """The command was not applied, because of what it asks. This is the answer to the request, and not an outage."""
 
     code = "rejected"
     exit_code = 4
 
 
-class TryAgain(Rejected):
+class TryAgain(Unavailable):
     """The command was not applied, but can succeed once another change has finished or a member is ready.
 
-    The error's `code` names the reason, such as `change-under-way`, `no-quorum` or `feature-missing`.
+    The error's `code` names the reason, such as `change-under-way`, `no-quorum` or `feature-missing`. The retry may
+    have the same request id.
     """
 
     code = "try-again"
     exit_code = 5
 
 
-class Refusal(Rejected):
+class Refusal(RaftclusterError):
     """The environment, such as a directory or a port, does not allow the call. Nothing was started or changed."""
 
     code = "refused"
+    exit_code = 4
 
 
 class Forked(Rejected):
@@ -110,10 +118,10 @@ class Damaged(RaftclusterError):
     exit_code = 14
 
 
-class NotRunning(Refusal, Unavailable):
+class NotRunning(Unavailable):
     """No node answers on the control socket or the worker socket.
 
-    The call was not sent, so it is also an `Unavailable`: a retry is safe, and succeeds once the node has started.
+    The call was not sent. A retry succeeds once the node has started.
     """
 
     code = "not-running"
@@ -179,7 +187,7 @@ class BackupForeign(Refusal):
     exit_code = 12
 
 
-class BackupIncomplete(RaftclusterError):
+class BackupIncomplete(Incomplete):
     """The backup was written and can be restored, but lacks some held messages that it should contain."""
 
     code = "backup-incomplete"

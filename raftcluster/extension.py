@@ -30,6 +30,7 @@ from raftcluster.codec import Value
 from raftcluster.config.api import Config
 from raftcluster.events.audit import Audited, AuditTrail, TrailStep
 from raftcluster.events.catalogue import EventKind
+from raftcluster.internal import limits
 from raftcluster.internal.host import Host, Outage
 from raftcluster.internal.machines.feature_gate import FeatureTable, GatedMachine
 from raftcluster.leases.api import Leases
@@ -37,12 +38,11 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.api import Members
 from raftcluster.migration import Migration
 from raftcluster.notifications.api import Notifications
-from raftcluster.objects.handle import ObjectReads
+from raftcluster.objects.handle import ObjectBackend, ObjectReads
 from raftcluster.status import ClusterOverview, NodeStatus
 from raftcluster.storage.local import LocalStore
 from raftcluster.transport.ports import LinkInfo
 from raftcluster.transport.resolver import MemberResolver
-from raftcluster.transport.stream import Stream
 
 __all__ = [
     "AuditTrail",
@@ -86,6 +86,10 @@ class ExtendedNode(Host, Protocol):
     @property
     def objects(self) -> ObjectReads:
         """The interface that handles of replicated objects use for their reads."""
+
+    @property
+    def _objects(self) -> ObjectBackend:
+        """`objects`, under the name by which a handle finds it in a node or a worker."""
 
     @property
     def members(self) -> Members:
@@ -155,6 +159,39 @@ class TickHost(Host, Protocol):
 
         The library uses this method to throttle uploads.
         """
+
+
+class Stream(Protocol):
+    """Sends and receives values over one TLS connection to another member.
+
+    Only one thread at a time may use it, and never the tick thread. Any other thread may call `abort` concurrently.
+    """
+
+    peer: str = ""
+    """The member's id, from its verified certificate."""
+    label: str = ""
+    """The member's name for logs."""
+
+    def send(self, value: Value, timeout: float = limits.FRAME_SECONDS) -> None:
+        """Send one value within `timeout` seconds.
+
+        Sending is paced to the capacity of the network path, so that the cluster's other messages do not queue behind
+        it. Raises `Unavailable` if the connection is lost or too slow, and `FrameError` if the value does not fit into
+        a frame.
+        """
+
+    def receive(self, timeout: float = limits.FRAME_SECONDS) -> Value:
+        """Return the next value, which must be complete within `timeout` seconds.
+
+        Raises `Unavailable` if the connection is lost or too slow, `FrameError` for a malformed or oversized frame, and
+        `Refused` if the peer has rejected this node's certificate.
+        """
+
+    def close(self) -> None:
+        """Close the connection, dropping unread values. Idempotent."""
+
+    def abort(self) -> None:
+        """Make the thread that is using the stream fail immediately; that thread closes it. Thread-safe."""
 
 
 class MemberLinks(Protocol):

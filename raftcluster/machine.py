@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 
 from raftcluster.codec import Value
+from raftcluster.internal.machines.all_rows import ALL_ROWS
 
 REQUIRED = ("name", "schema", "tables", "apply")
 """The attributes that every `StateMachine` must have. The others are optional."""
@@ -18,7 +19,7 @@ class ReadTables(Protocol):
         """Return the value of `key` in `table`, or None if there is no such row."""
 
     def scan(
-        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000
+        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = ALL_ROWS
     ) -> list[tuple[bytes, bytes]]:
         """Read a range of rows in key order.
 
@@ -26,7 +27,7 @@ class ReadTables(Protocol):
             table: One of the names in the state machine's `tables`.
             start: Inclusive lower bound.
             stop: Exclusive upper bound, or None for the end of the table.
-            limit: Maximum number of rows to return.
+            limit: Maximum number of rows to return. By default, all rows of the range are returned.
 
         Returns:
             The key and the value of each row.
@@ -61,8 +62,8 @@ class StateMachine(Protocol):
        Any other exception also undoes the writes and fails only that command, identically on every node. Only
        `MemoryError` and a `StorageRefusal` from the tables stop the node, so `apply` must neither catch nor raise
        these. If the tables raise one, the node stops even if it is caught.
-    4. Each call does a bounded amount of work, which is why a scan takes a `limit`. A call that would wait for a node
-       or a worker raises `Rejected`.
+    4. Each call does a bounded amount of work, so a scan of a range that can grow needs a `limit`. A call that would
+       wait for a node or a worker raises `Rejected`.
     5. A key is at most 511 bytes and a value at most 80 MiB. A packed result is at most 16 KiB, because every node
        stores it. A command that exceeds one of these limits is rejected.
     """

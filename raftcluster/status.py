@@ -9,7 +9,7 @@ from typing import Literal, NotRequired, TypedDict
 from raftcluster.codec import Value
 
 Role = Literal["leader", "voter", "learner", "observer"]
-Presence = Literal["up", "silent", "older", "unlinked"]
+Presence = Literal["up", "silent", "unlinked"]
 CopyStep = Literal["sending", "receiving", "installing"]
 ConditionCode = Literal[
     "stopped",
@@ -76,8 +76,8 @@ class MemberRow(TypedDict):
     clock_skew: float | None
     round_trip: float | None
     product: str
-    version: NotRequired[str | None]
-    """The member's version of raftcluster. None if the member is not linked, or runs a release before 0.7."""
+    version: str | None
+    """The member's version of raftcluster, or None if the member is not linked."""
 
 
 class AlarmRow(TypedDict):
@@ -142,16 +142,16 @@ class NextStep(TypedDict):
     `if_gone` has the `alternatives` for the next one, and for a host that has joined since.
     """
 
-    code: NotRequired[str]
-    """The kind of cause. A release 0.4 node provides neither this key nor `alternatives`.
+    code: str
+    """The kind of cause.
 
     It is the code of an alarm, `member-silent` or another state of a member, `quorum-lost`, `data-lost` or
     `address-changed`. Without a node it may also be `stopped`, `hangs`, `busy`, `start-failed`, `read-only`,
-    `disk-full`, `not-mounted`, `no-node`, `waiting` or `not-permitted`. More codes may be added.
+    `disk-full`, `not-mounted`, `no-node`, `waiting`, `outdated` or `not-permitted`. More codes may be added.
     """
     cause: str
     """A description of what is wrong."""
-    alternatives: NotRequired[list[AlternativeRow]]
+    alternatives: list[AlternativeRow]
     """Possible courses of action, lossless ones first. The operator picks the first whose conditions hold."""
     host: str
     """Name of the member on whose host to run `command`."""
@@ -185,8 +185,6 @@ class ReplicaStatus(TypedDict):
     """The node's name."""
     cluster_id: str
     """The id of the node's cluster."""
-    lab: bool
-    """True if the cluster was created with `--lab`, an option that is no longer needed."""
     role: Role
     """`leader`, `voter`, `learner` (does not vote yet) or `observer` (never votes)."""
     leader: str | None
@@ -229,11 +227,11 @@ class AlarmStatus(TypedDict):
 
     alarms: dict[str, str]
     """The text of each alarm that this node has detected, by code."""
-    cluster_alarms: NotRequired[list[AlarmRow]]
+    cluster_alarms: list[AlarmRow]
     """The alarms of all members."""
-    alarms_age: NotRequired[float]
+    alarms_age: float
     """Seconds since the node last checked for alarms."""
-    state_age: NotRequired[float | None]
+    state_age: float | None
     """Seconds since the node was last known to be up to date, or None if it has not been since it started."""
     disk_free_bytes: int | None
     """Free space available to the data directory at the last successful reading, or None if none has succeeded."""
@@ -403,7 +401,7 @@ class OverviewRow(MemberRow):
     state: Presence
     """`up` if the member responded, or `silent` if it did not within a second (longer for a distant member).
 
-    `older` if the member's version does not support the request, or `unlinked` if there is no link to it.
+    `unlinked` if there is no link to it.
     """
     status: NodeStatus | None
     rates: NotRequired[Rates | None]

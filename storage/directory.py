@@ -11,6 +11,7 @@
     receipts.json  what the members have acknowledged, and which are excluded;
                    see `raftcluster.consensus.rollback_detector`
     before.json    what existed before the directory was created; used when the cluster is destroyed
+    folders.json   the names of the extensions' folders, so that `destroy` finds them without the application
     events.log     see docs/reference/events.md
     web/           the web server's certificate and secret; see docs/cluster/monitoring.md
     former/        data that was set aside; see `raftcluster.lifecycle.rejoin`
@@ -21,7 +22,7 @@
     change.sock    a second optional socket for a group, with the same effect on the mode
     workers.sock   the worker socket, if the application has put it here
 
-Node extensions may add folders of their own.
+Node extensions may add folders of their own. `node_names` tells the node's entries from an operator's.
 
 Directories are created with mode 0700 and files with 0600, because some of the files are private keys.
 """
@@ -31,6 +32,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import fnmatch
 import json
 import os
 import shlex
@@ -40,14 +42,22 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
+from raftcluster.errors import (
+    DataVersion,
+    MissingPrivilege,
+    RaftclusterError,
+    StorageFailed,
+    StorageFull,
+    StorageRefusal,
+)
 from raftcluster.internal import failpoints
 from raftcluster.internal.closing import closed_on_error, open_descriptor
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.system import forks
-from raftcluster.internal.system.directory_owner import as_caller, caller_identity, may_read
+from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, as_caller, caller_identity, may_read
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
 from raftcluster.internal.system.launcher import reuse_command
+from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.internal.system.volumes import SYSTEM_NAMES, own_names
 
 VERSION: Final = "raftcluster-data 2"
@@ -81,6 +91,17 @@ _LEFTOVER_NAMES: Final = {
     "workers.sock",
 }
 """Names that may be left behind by an interrupted `create`, or by a host killed while waiting for its cluster."""
+EXTENSION_FOLDERS: Final = "folders.json"
+NODE_PATTERNS: Final = (
+    *sorted({*CORE_FOLDERS, *_LEFTOVER_NAMES} - {DESTROYED}),
+    *("VERSION", STARTED, REMOVED, RAN_AS_ROOT),
+    *("genesis", "statement", "snapshot.part", f"{EVENTS}*", "rejoin-*-*-*-*-*", ".*.new"),
+    *("alarms.json", "audit.json", "audit-config.json", "failure.json", "firewall.json", EXTENSION_FOLDERS),
+    *("join.json", "machines.json", "receipts.json", "recover.json", "rejoin.json", "request.json", "restore.json"),
+    # Releases before 2.0 did not write `EXTENSION_FOLDERS`.
+    *("maillog", "quarantine", "quarantine-former", "quarantine-index", "quarantine-unacknowledged"),
+)
+"""Shell patterns for all that a node writes to its directory, except its archive and its teardown marker."""
 
 _NODE_FIELDS: Final[dict[str, type]] = {
     **dict.fromkeys(("node_id", "name", "cluster_id", "cluster", "founder", "product"), str),
@@ -195,6 +216,12 @@ class DataDirectory:
         self._closed_in_forks += prefixes
         forks.release_files(prefixes)
 
+    def record_folders(self, names: Iterable[str]) -> None:
+        """Add to the recorded names of the extensions' folders. Raises the same errors as `write`."""
+        recorded = _recorded_folders(self.path)
+        if added := set(names) - recorded:
+            self.write(EXTENSION_FOLDERS, json.dumps({"folders": sorted(recorded | added)}).encode())
+
     def close(self) -> None:
         """Unlock the directory. Idempotent."""
         if self._lock is not None:
@@ -308,14 +335,53 @@ def check_version(root: Path) -> None:
         )
 
 
+def node_names(root: Path) -> set[str]:
+    """Return the entries of a data directory that the node or its extensions have made. Raises `OSError`.
+
+    The archive and the teardown marker are left out. A socket counts under any name, because a program may choose that.
+    """
+    names = own_names(root)
+    matching = {name for pattern in NODE_PATTERNS for name in fnmatch.filter(names, pattern)}
+    with os.scandir(root) as entries:
+        sockets = {each.name for each in entries if _is_socket(each)}
+    return (matching | sockets | (names & _recorded_folders(root))) - {DESTROYED, TEARDOWN_MARKER}
+
+
+def _is_socket(entry: os.DirEntry[str]) -> bool:
+    with contextlib.suppress(FileNotFoundError):  # A teardown may be running.
+        return stat.S_ISSOCK(entry.stat(follow_symlinks=False).st_mode)
+    return False
+
+
+def _recorded_folders(root: Path) -> set[str]:
+    """Return the names in `EXTENSION_FOLDERS`. A damaged file has none, so that it prevents no start or teardown."""
+    with contextlib.suppress(RaftclusterError):
+        if isinstance(names := (read_object(root / EXTENSION_FOLDERS) or {}).get("folders"), list):
+            return set(map(str, names))
+    return set()
+
+
+def _occupying_names(root: Path) -> set[str]:
+    """Return the entries that are in the way of a new node.
+
+    Other people's files suggest that the wrong directory was named, unless a destroyed node has left them there.
+    """
+    absolute = root.absolute()
+    had_node = os.path.isdir(absolute / DESTROYED) or os.path.isdir(f"{absolute}-{DESTROYED}")
+    names = own_names(root)
+    if had_node:
+        names &= {*node_names(root), TEARDOWN_MARKER}
+    return names - _LEFTOVER_NAMES
+
+
 def _check_unused(root: Path) -> None:
-    """Raise `StorageRefusal` if the directory contains anything other than `_LEFTOVER_NAMES`."""
-    present = own_names(root)
+    """Raise `StorageRefusal` if the directory has `_occupying_names`."""
+    present = _occupying_names(root)
     if "VERSION" in present:
         raise _exists_error(root)
-    if unexpected := present - _LEFTOVER_NAMES:
+    if present:
         raise StorageRefusal(
-            f"{root} is not empty: it contains {min(unexpected)}", subject=str(root), remedy="choose another directory"
+            f"{root} is not empty: it contains {min(present)}", subject=str(root), remedy="choose another directory"
         )
 
 
@@ -325,7 +391,7 @@ def _is_new(root: Path) -> bool:
     Its `_FOLDERS` must be empty. It may contain only VERSION, `_LEFTOVER_NAMES` (such as node.json) and the temporary
     files of unfinished writes.
     """
-    names = own_names(root) - _LEFTOVER_NAMES - {"VERSION"}
+    names = _occupying_names(root) - {"VERSION"}
     return all(name.startswith(".") and name.endswith(".new") for name in names) and not any(
         entry for folder in _FOLDERS for entry in (root / folder).iterdir()
     )
@@ -501,6 +567,7 @@ def _is_private(folder: Path, user: int) -> bool:
 
 def _take_lock(root: Path) -> int:
     """Lock the directory and return the lock's descriptor. If it is in use, raise `StorageRefusal` naming the pid."""
+    fill_closed_streams()
     descriptor = os.open(root / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.storage import runs
 from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.environment import LmdbError
@@ -32,7 +32,7 @@ SLICE_SECONDS: Final = 0.005
 PART_KEYS: Final = 512
 """Number of keys that a slice reads between checks of the clock."""
 
-logger = get_logger(__name__)
+logger = get_queued_logger(__name__)
 
 
 @dataclass(slots=True)

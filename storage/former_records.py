@@ -12,10 +12,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.storage.directory import DataDirectory, refusals
 
-log = get_logger(__name__)
+log = get_queued_logger(__name__)
 
 FORMER: Final = "former"
 """Folder in the data directory for old data. `rejoin` creates one subfolder in it for each former member id."""

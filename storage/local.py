@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
@@ -18,6 +18,12 @@ if TYPE_CHECKING:
     from raftcluster.storage.environment import Database
 
 VALUES: Final = "values"
+
+
+class LocalStoreInternals(NamedTuple):
+    """The private member of `LocalStore` that its node uses."""
+
+    close: Callable[[], None]
 
 
 class LocalStore:
@@ -35,7 +41,10 @@ class LocalStore:
 
     @property
     def begun(self) -> bool:
-        """Whether the store has ever been opened. If False, nothing was ever stored."""
+        """Whether the store has ever been opened. If False, nothing was ever stored.
+
+        Any other call creates the store's files, so check this before a read at startup.
+        """
         return self._opened is not None or exists(self._path / "data.mdb")
 
     def get(self, key: bytes) -> bytes | None:
@@ -76,7 +85,11 @@ class LocalStore:
             with environment.write(reserve=False) as transaction:
                 return transaction.delete(key, db=values)
 
-    def close(self) -> None:
+    @property
+    def _internals(self) -> LocalStoreInternals:
+        return LocalStoreInternals(self._close)
+
+    def _close(self) -> None:
         """Close the store permanently. Idempotent."""
         with self._lock:
             self._closed = True

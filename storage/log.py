@@ -30,7 +30,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Refusal, StorageFailed, StorageFull, Unavailable
 from raftcluster.internal import failpoints, limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists, is_file
 from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.storage import disk, segment
@@ -53,7 +53,7 @@ _FREEING_KINDS: Final = {"cut", "reset"}
 """Record kinds after which old segments may be removed."""
 _ZEROS: Final = bytes(256 * limits.KIB)
 
-logger = get_logger(__name__)
+logger = get_queued_logger(__name__)
 
 
 @dataclass(slots=True)

@@ -28,7 +28,7 @@ from weakref import WeakSet
 
 from raftcluster.errors import RaftclusterError, StorageFull, Unavailable
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.storage.environment import Environment, LmdbError
 from raftcluster.storage.ports import Chunk, Snapshot
 from raftcluster.storage.view import View, take_rows
@@ -41,7 +41,7 @@ It is long because a slow link can take minutes to drain its buffers.
 STALL_GROWTH_BYTES: Final = 64 * MIB
 """How much the file may grow after a stalled reader's last chunk before the read is aborted."""
 
-logger = get_logger(__name__)
+logger = get_queued_logger(__name__)
 
 
 class _Shortage(NamedTuple):

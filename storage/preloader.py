@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
 PIECE_BYTES: Final = MIB
 """Number of bytes read per step. Reading that much takes 8 ms on a cloud volume."""
@@ -23,7 +23,7 @@ CGROUPS: Final = Path("/sys/fs/cgroup")
 _LIMIT_FILES: Final = {"": "memory.max", "memory": "memory.limit_in_bytes"}
 """The memory limit file for each cgroup controller. In cgroup v2, the controller name is empty."""
 
-log = get_logger(__name__)
+log = get_queued_logger(__name__)
 
 
 def _memory_bytes() -> int:

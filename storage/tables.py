@@ -39,10 +39,10 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
-from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal, Unavailable
+from raftcluster.errors import RaftclusterError, Refusal, Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints, limits
 from raftcluster.internal.closing import closed_on_error
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.storage import disk, key_files, runs
 from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, peek, remove_drafts
@@ -98,7 +98,7 @@ RECENT_VALUE_BYTES: Final = 1024
 INSTALL_CHUNKS: Final = 8
 """Number of snapshot chunks installed per transaction."""
 
-logger = get_logger(__name__)
+logger = get_queued_logger(__name__)
 
 _Done = Callable[[bool], None]
 _Job = Callable[[], bool]
@@ -578,7 +578,7 @@ class LmdbTableStore:
         except StorageRefusal as error:
             self._set_health("failed", str(error))
             return False
-        except (InvalidSnapshot, Rejected) as error:
+        except (InvalidSnapshot, Rejected, Refusal) as error:
             logger.warning("a snapshot of index %d was not installed: %s", index, error)
         done(installed)
         while self.health == "full":

@@ -33,6 +33,7 @@ from tests.support.helpers import SEED  # noqa: E402
 
 pytest_plugins = [
     "tests.support.alarm_codes",
+    "tests.support.captured_logs",
     "tests.support.made_once",
     "tests.support.markers",
     "tests.support.real_nodes",

@@ -17,7 +17,7 @@ from raftcluster.transport import handshake
 from raftcluster.transport.handshake import JOIN, MEMBERS, RAFT, SNAPSHOT, STATUS, VERIFY
 from raftcluster.transport.refusals import LOGGER, RefusalCounter, Refused
 from raftcluster.transport.sockets import Socket
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from raftcluster.transport.tls import Credentials, PeerCertificate
 from raftcluster.transport.trust import PeerConnection, Trust
 
@@ -30,7 +30,7 @@ It is a separate pool, so that such peers cannot use up the slots of members.
 """
 
 
-Handlers = Mapping[str, Callable[[Stream], None]]
+Handlers = Mapping[str, Callable[[TlsStream], None]]
 """The handler for each kind of connection, such as those in `handshake.KINDS`.
 
 A handler runs on the stream's own thread, and the kind's number of slots limits how many run concurrently. A handler
@@ -68,9 +68,9 @@ class Acceptor:
             JOIN: limits.JOIN_STREAMS,
             _UNAUTHENTICATED: limits.JOIN_STREAMS,
         }
-        self._streams: WeakSet[Stream] = WeakSet()
+        self._streams: WeakSet[TlsStream] = WeakSet()
         # Each member's newest snapshot stream.
-        self._snapshots: dict[str, Stream] = {}
+        self._snapshots: dict[str, TlsStream] = {}
         self._rate = RateLimiter(limits.JOIN_BURST, limits.JOIN_PER_SECOND)
         self._lock = threading.Lock()
         self._closed = False
@@ -87,7 +87,7 @@ class Acceptor:
         """
         deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
         credentials = self._trust.credentials
-        stream = Stream(sock, credentials.server_channel())
+        stream = TlsStream(sock, credentials.server_channel())
         stream.certificate = credentials.identity.certificate
         try:
             stream.handshake(deadline)
@@ -117,7 +117,7 @@ class Acceptor:
             stream.close()
             raise
 
-    def track(self, stream: Stream) -> None:
+    def track(self, stream: TlsStream) -> None:
         """Track an outgoing stream, so that it is aborted when its peer is removed or the transport is closed."""
         with self._lock:
             self._streams.add(stream)
@@ -145,7 +145,7 @@ class Acceptor:
         self.revalidate()
 
     def _greet_member(
-        self, stream: Stream, credentials: Credentials, certificate: PeerCertificate, deadline: float
+        self, stream: TlsStream, credentials: Credentials, certificate: PeerCertificate, deadline: float
     ) -> str:
         """Exchange hellos with a member, and return the kind of connection. A link is passed to `on_link`."""
         peer = self._trust.admit(certificate)
@@ -164,7 +164,7 @@ class Acceptor:
             self._on_link(connection)
         return kind
 
-    def _greet_joiner(self, stream: Stream, credentials: Credentials, host: str, deadline: float) -> str:
+    def _greet_joiner(self, stream: TlsStream, credentials: Credentials, host: str, deadline: float) -> str:
         """Exchange hellos with a peer that has no certificate."""
         if not self._rate.take(host):
             raise Refused("rate", "too many connections without a certificate", remedy="wait a few seconds")
@@ -174,7 +174,7 @@ class Acceptor:
         theirs = stream.receive(deadline - time.monotonic())
         if isinstance(theirs, dict) and theirs.get("kind") != JOIN and theirs.get("kind") in (*MEMBERS, *self.handlers):
             raise Refused("certificate-required", f"a {theirs['kind']!r} connection needs a certificate")
-        handshake.check_hello(ours, theirs, (JOIN,) if JOIN in self.handlers else ())
+        stream.greeting = handshake.check_hello(ours, theirs, (JOIN,) if JOIN in self.handlers else ())
         return JOIN
 
     def _hello_to_joiner(self) -> dict[str, Value]:
@@ -184,7 +184,7 @@ class Acceptor:
         return hello
 
     @contextmanager
-    def _hold_slot(self, stream: Stream, kind: str) -> Iterator[None]:
+    def _hold_slot(self, stream: TlsStream, kind: str) -> Iterator[None]:
         """Hold one of the connection slots for `kind` during the block. Raises `Refused` if none is free."""
         with self._lock:
             if self._free_slots[kind] == 0:
@@ -206,11 +206,11 @@ class Acceptor:
                 if self._snapshots.get(stream.peer) is stream:
                     del self._snapshots[stream.peer]
 
-    def _refuse(self, stream: Stream, refused: Refused) -> None:
+    def _refuse(self, stream: TlsStream, refused: Refused) -> None:
         self._log_refusal(stream, refused)
         stream.close_with(None if refused.by_peer else refused.frame())
 
-    def _log_refusal(self, stream: Stream, refused: Refused) -> None:
+    def _log_refusal(self, stream: TlsStream, refused: Refused) -> None:
         name = self._trust.label(stream.peer or refused.subject)
         host = host_of(stream.address) or "?"  # Omit the port, which differs for each connection.
         self._refusals.note(f"{name} from {host}" if name else host, refused)

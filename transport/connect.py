@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from raftcluster.errors import FrameError, LinkRefused, Rejected, Unavailable
+from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.closing import closed_on_error
 from raftcluster.transport import certificates, handshake, sockets, tls
@@ -19,13 +19,9 @@ from raftcluster.transport.handshake import JOIN, RAFT
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.sockets import Resolve, Socket
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from raftcluster.transport.tls import Channel
 from raftcluster.transport.trust import PeerConnection, Trust
-
-
-class NoReverseLink(Exception):
-    """Raised if the peer runs an older version, which accepts links only from members with a greater node id."""
 
 
 def dial_member(
@@ -38,8 +34,7 @@ def dial_member(
 ) -> PeerConnection:
     """Open a connection of `kind` to a member within `HANDSHAKE_SECONDS`. `on_socket` is passed to `sockets.dial`.
 
-    Raises `Refused` if either side refuses, and `OSError` or `Unavailable` if the member cannot be reached. Raises
-    `NoReverseLink` if the member does not accept links from a node with a smaller id.
+    Raises `Refused` if either side refuses, and `OSError` or `Unavailable` if the member cannot be reached.
     """
     peer = trust.peers.get(node_id)
     if peer is None:
@@ -59,7 +54,7 @@ def _check_cluster(trust: Trust, address: Address, origin: str, resolve: Resolve
     """
     try:
         stream = _dial(address, origin, tls.unverified(), resolve=resolve)
-    except (Unavailable, Rejected):
+    except (Unavailable, Rejected, Refusal):
         return
     theirs = stream.greeting.get("cluster")
     stream.close()
@@ -83,7 +78,7 @@ def _dial_member(
     deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
     node_id = peer.node_id
     credentials = trust.credentials
-    stream = Stream(sockets.dial(peer.address, deadline, on_socket, origin, resolve), credentials.client_channel())
+    stream = TlsStream(sockets.dial(peer.address, deadline, on_socket, origin, resolve), credentials.client_channel())
     with closed_on_error(stream):
         stream.handshake(deadline)
         certificate = credentials.verify(stream.channel)
@@ -99,11 +94,7 @@ def _dial_member(
         is_reverse = kind == RAFT and trust.node_id < node_id
         ours = trust.hello(kind) | (handshake.REVERSE if is_reverse else {})
         stream.send(ours, deadline - time.monotonic())
-        theirs = handshake.check_hello(
-            ours, stream.receive(deadline - time.monotonic()), (kind, JOIN) if is_reverse else (kind,)
-        )
-        if theirs["kind"] != kind:
-            raise NoReverseLink
+        theirs = handshake.check_hello(ours, stream.receive(deadline - time.monotonic()), (kind,))
     stream.authenticated(certificate, peer.label)
     stream.certificate = credentials.identity.certificate
     stream.decoder.lift_limits()
@@ -117,7 +108,7 @@ def dial_untrusted(
     origin: str = "",
     on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None,
     resolve: Resolve | None = None,
-) -> Stream:
+) -> TlsStream:
     """Connect without trusting the server. This is the first step of joining.
 
     `stream.greeting["root"]` is the root (PEM) that the server claims to have. Nothing is sent after the TLS handshake
@@ -138,7 +129,7 @@ def dial_untrusted(
     return stream
 
 
-def dial_any_cluster(address: Address, origin: str = "") -> Stream:
+def dial_any_cluster(address: Address, origin: str = "") -> TlsStream:
     """Connect to a node of any cluster and product, for a public query.
 
     Our hello echoes the cluster and product that the other node states. Raises the same errors as `dial_untrusted`.
@@ -158,7 +149,7 @@ def dial_rooted(
     origin: str = "",
     check_dates: bool = True,
     resolve: Resolve | None = None,
-) -> Stream:
+) -> TlsStream:
     """Connect to a node whose certificate was issued by `root` (PEM). This is the second step of joining.
 
     `hello` contains the joiner's product and schema. `stream.peer` and `stream.peer_certificate` identify the node. A
@@ -170,8 +161,6 @@ def dial_rooted(
             assert stream.peer_certificate is not None, "TLS has required one"
             subject = certificates.verify_leaf(stream.peer_certificate, root, check_dates=check_dates)
             _exchange_hellos(stream, subject.cluster_id, hello)
-        except (LinkRefused, FrameError):
-            raise
         except Rejected as error:
             raise Refused("certificate", error.message, subject=error.subject, remedy=error.remedy) from error
     stream.peer = subject.node_id
@@ -184,7 +173,7 @@ def _dial(
     channel: Channel,
     on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None,
     resolve: Resolve | None = None,
-) -> Stream:
+) -> TlsStream:
     """Connect without a client certificate and receive the server's greeting."""
     deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
     where = sockets.text(address)
@@ -197,7 +186,7 @@ def _dial(
         if isinstance(error, TimeoutError) and (sources := sockets.sources(origin, address[0], resolve)):
             remedy += f" Its firewall must allow {sources}, from which this host connects: invite NAME --address"
         raise Unavailable(f"cannot reach {where}: {error}", subject=where, remedy=remedy) from error
-    stream = Stream(sock, channel)
+    stream = TlsStream(sock, channel)
     with closed_on_error(stream):
         try:
             stream.handshake(deadline)
@@ -215,7 +204,7 @@ def _dial(
     return stream
 
 
-def _exchange_hellos(stream: Stream, cluster_id: str, about: Mapping[str, Any]) -> None:
+def _exchange_hellos(stream: TlsStream, cluster_id: str, about: Mapping[str, Any]) -> None:
     ours = handshake.hello(cluster_id, JOIN, about)
     handshake.check_hello(ours, stream.greeting, (JOIN,))
     stream.send(ours)

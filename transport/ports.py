@@ -144,7 +144,7 @@ class LinkInfo:
 class MessageStream(Protocol):
     """A blocking connection for a single exchange with one peer, independent of the links.
 
-    Implemented by `stream.Stream`.
+    Implemented by `stream.TlsStream`.
     """
 
     def send(self, value: Value) -> None: ...

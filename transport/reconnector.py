@@ -22,7 +22,6 @@ from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.transport import sockets
-from raftcluster.transport.connect import NoReverseLink
 from raftcluster.transport.dial_turns import DialTurns
 from raftcluster.transport.refusals import LOGGER, RefusalCounter, Refused
 from raftcluster.transport.sockets import Socket
@@ -171,8 +170,6 @@ class Reconnector(Background):
             connection = self._dial(self._on_socket)
         except Refused as refused:
             self._refusals.note(self._label(), refused)
-            longest = limits.REFUSED_SECONDS
-        except NoReverseLink:
             longest = limits.REFUSED_SECONDS
         except (OSError, RaftclusterError) as error:
             LOGGER.log(self._failure_level, "cannot dial %s: %s", self._label(), error)

@@ -12,10 +12,10 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import LinkRefused, OtherCluster
 from raftcluster.internal import limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 
-LOGGER: Final = get_logger("raftcluster.transport")
+LOGGER: Final = get_queued_logger("raftcluster.transport")
 
 REASONS: Final = {
     "not-tls": "the received bytes are not TLS",
@@ -32,7 +32,7 @@ REASONS: Final = {
     "other-node": "another member answers at this address",
     "direction": "the member with the smaller id dialed without requesting a reverse link",
     "clone": "another process with this member's identity is linked and responding",
-    "protocol": "no common protocol version",
+    "protocol": "no common protocol version, or a release older than 1.0",
     "product": "another product",
     "schema": "different state machines or schema versions",
     "kind": "this kind of connection is not served here",

@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 from raftcluster.errors import Refusal
 from raftcluster.internal.concurrency.jobs import Job, Jobs
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.transport import sockets
 
-log = get_logger("raftcluster.service")
+log = get_queued_logger("raftcluster.service")
 
 
 class _FileId(NamedTuple):

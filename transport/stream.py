@@ -22,10 +22,11 @@ _WINDOW_POLL_SECONDS: Final = 0.002
 """Polling interval while the send window is full, since the kernel does not signal when an ACK arrives."""
 
 
-class Stream:
+class TlsStream:
     """Sends and receives values over one TLS connection.
 
-    Only one thread at a time may use it, and never the tick thread. Any other thread may call `abort` concurrently.
+    This implements `extension.Stream`, which states the errors and the rules for threads. It also has the steps by
+    which a connection is set up.
     """
 
     peer: str = ""
@@ -33,7 +34,7 @@ class Stream:
     label: str = ""
     """The member's name for logs."""
     greeting: Value = None
-    """The server's first frame on a connection without a client certificate: its hello, and "root" (PEM)."""
+    """The peer's first frame on a connection without a client certificate: its hello. A server adds "root" (PEM)."""
     peer_certificate: bytes | None = None
     """The peer's certificate (PEM). It is verified, except after `dial_untrusted` or `dial_any_cluster`."""
     certificate: bytes | None = None
@@ -71,12 +72,7 @@ class Stream:
             self._write(deadline)
 
     def send(self, value: Value, timeout: float = limits.FRAME_SECONDS) -> None:
-        """Send one value within `timeout` seconds.
-
-        Sending is paced to the capacity of the network path, so that the cluster's other messages do not queue behind
-        it. Raises `Unavailable` if the connection is lost or too slow, and `FrameError` if the value does not fit into
-        a frame.
-        """
+        """Send one value within `timeout` seconds, paced by the `SendWindow`."""
         try:
             self.channel.write(frames.encode(value))
             self._write_paced(time.monotonic() + timeout)
@@ -84,11 +80,7 @@ class Stream:
             raise self._lost_error(error) from error
 
     def receive(self, timeout: float = limits.FRAME_SECONDS) -> Value:
-        """Return the next value, which must be complete within `timeout` seconds.
-
-        Raises `Unavailable` if the connection is lost or too slow, `FrameError` for a malformed or oversized frame, and
-        `Refused` if the peer has rejected this node's certificate.
-        """
+        """Return the next value, which must be complete within `timeout` seconds."""
         deadline = time.monotonic() + timeout
         try:
             while not self._unread:

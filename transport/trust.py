@@ -11,7 +11,7 @@ from raftcluster.errors import Rejected
 from raftcluster.transport import handshake
 from raftcluster.transport.ports import Identity, Peer
 from raftcluster.transport.refusals import Refused
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from raftcluster.transport.tls import Credentials, PeerCertificate
 
 
@@ -19,7 +19,7 @@ from raftcluster.transport.tls import Credentials, PeerCertificate
 class PeerConnection:
     """An authenticated connection to a member, after both hellos."""
 
-    stream: Stream
+    stream: TlsStream
     certificate: PeerCertificate
     hello: Mapping[str, Value]
     own_generation: int

@@ -84,7 +84,7 @@ def run(directory: Path, triplets: int, seconds: float) -> int:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
     listen = ("127.0.0.1", free_ports(1)[0])
-    raftcluster.init(directory / "node", cluster="table", node="mx1", listen=listen, lab=True)
+    raftcluster.init(directory / "node", cluster="table", node="mx1", listen=listen)
     with Node.open(directory / "node") as node:
         took = _phases(node, triplets, seconds)
     shutil.rmtree(directory)

@@ -159,7 +159,7 @@ def _streams(folder: Path) -> None:
             node.notifications.publish("info", "text", payload=["ab"] * 2_700, deadline=60)
         calls: dict[str, Callable[[], object]] = {
             "watch": lambda: list(islice(entries.table.watch(since=0), 10_000)),
-            "notifications": node.notifications.list,
+            "notifications": lambda: node.notifications.list(consistency="local"),
             "subscription": lambda: list(islice(node.notifications.subscribe(since=0), limits.SCAN_ROWS)),
         }
         _measure_node("full pages of large items", calls)
@@ -170,9 +170,9 @@ def _quarantine(folder: Path) -> None:
         node = cluster[0]
         held_search.fill(node, folder / "messages", QUARANTINE_MESSAGES)
         calls: dict[str, Callable[[], object]] = {
-            "list": node.quarantine.list,
-            "list since": lambda: node.quarantine.list(since=time.time()),
-            "search": lambda: node.quarantine.search(recipient="nobody@example.org"),
+            "list": lambda: node.quarantine.list(consistency="local"),
+            "list since": lambda: node.quarantine.list(since=time.time(), consistency="local"),
+            "search": lambda: node.quarantine.search(recipient="nobody@example.org", consistency="local"),
             "live, ready": node.status,
             "metrics": lambda: metrics.scrape(node, node.status()),
         }
@@ -194,7 +194,7 @@ def _node(folder: Path) -> None:
             "status": node.status,
             "overview": node.overview,
             "audit": lambda: node.audit(1_000),
-            "leases": node.lease.list,
+            "leases": lambda: node.lease.list(consistency="local"),
             "records": greylist.records.show,
             "search": lambda: greylist.records.show(sender="nobody@example.org"),
             "stats": greylist.stats,

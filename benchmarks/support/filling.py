@@ -33,7 +33,7 @@ def bring(node: Node, first: int, number: int, expires: int) -> None:
 
 def cluster_now(node: Node) -> int:
     """Return the cluster time in milliseconds."""
-    return node.query("greylist", lambda _, now: now)
+    return node.query("greylist", lambda _, now: now, consistency="local")
 
 
 def _row(number: int, now: int, expires: int) -> list[object]:

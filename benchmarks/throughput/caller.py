@@ -1,6 +1,6 @@
 """`python -m benchmarks.throughput.caller` runs a node with embedded callers, and is driven by JSON lines.
 
-It also runs on the code of earlier releases. These are the lines and their answers:
+It also runs on the code of the newest release. These are the lines and their answers:
 
     [directory, listen, first node, token, name server]  -> the state of the extension; see `creation`
     ["status"]                                           -> the node's status
@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import importlib
 import json
 import logging
 import sys
@@ -34,8 +33,9 @@ import raftcluster
 from benchmarks.support.creation import create
 from benchmarks.support.mail import DELAY, Fields, Stream
 from benchmarks.throughput.objects.loop import DEADLINE_SECONDS, reply
-from raftcluster import Node, Service, Verdict
+from raftcluster import Mail, Node, Service, Verdict
 from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.internal.system import malloc
 
 SETTINGS: Final = {"delay": DELAY, "on_unavailable": "defer"}
 """The second one makes an answer that the cluster has not decided visible to a policy client."""
@@ -146,8 +146,6 @@ class Loop:
         return len(sizes)
 
     def _ask_lists(self, size: int) -> None:
-        from raftcluster import Mail  # Earlier releases have none.
-
         error = ""
         while not self.is_stopping and not error:
             mails = self.take(size, Mail)
@@ -257,9 +255,8 @@ def main() -> None:
     directory, listen, first, token, name_server = json.loads(sys.stdin.readline())
     if not Path(directory).exists():
         create(directory, listen, first, token)
-    malloc = importlib.import_module("raftcluster.heap")  # Every release has this name for it.
-    malloc.lean()  # As in `serve`; earlier releases lack the argument `dedicated`.
-    with malloc.rare_collections(), Service(directory, policy=None, nameservers=name_server or "none") as service:
+    malloc.lean()  # As in `serve`.
+    with malloc.rare_collections(), Service(directory, nameservers=name_server or "none") as service:
         node = service.node
         if not name_server:
             node.config.local.set("local/maillog/enabled", False)

@@ -22,6 +22,7 @@ script has to react to a failure. Four codes tell you what became of a change:
 A command that fails prints one line on standard error, which names the cause and the remedy. The wording of that line
 may change between releases, but the error's code does not. You find the code under `"code"` in the output of `--json`,
 and as `error.code` in Python. A `Rejected` or a `TryAgain` often has a more specific code than the one in this table.
+A `TryAgain` exits with 4 if its code is `not-enabled` or `rejected`, or if a command has raised that very class.
 
 | exit | code | class in `raftcluster.errors` | meaning |
 |---|---|---|---|

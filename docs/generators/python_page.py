@@ -87,7 +87,7 @@ AREAS = (
         guide="[the guide to embedding](../../python/embed.md)",
         names="""
             init join Node NodeSettings Service ServiceProcess Roster Worker WorkerServer Client Consistency
-            set_interpreter
+            set_interpreter node.leaders
         """,
     ),
     Area(
@@ -99,7 +99,7 @@ AREAS = (
             RaftclusterError Unavailable InProgress OutcomeUnknown Rejected TryAgain
             Refusal AddressInUse MissingPrivilege NotRunning
             LinkRefused OtherCluster Removed Excluded DataVersion Damaged StorageRefusal StorageFailed StorageFull
-            BackupDamaged BackupForeign BackupIncomplete
+            BackupDamaged BackupForeign Incomplete BackupIncomplete
         """,
     ),
     Area(
@@ -130,7 +130,7 @@ AREAS = (
         "[notifications](../../python/notifications.md)",
         names="""
             Config RevisionMismatch config.rules.InvalidValue Leases Lease LeaseHeld LeaseLost Notifications
-            Notification
+            Notification node.config.local
         """,
     ),
     Area(
@@ -182,7 +182,7 @@ AREAS = (
         names="""
             node.members node.tokens node.certs rejoin readdress set_firewall bury
             request_certificate write_bundle import_bundle
-            verify_certificates
+            verify_certificates node.teardown
         """,
     ),
     Area(
@@ -191,7 +191,7 @@ AREAS = (
         purpose="Use these names to save, check and restore the data of a cluster.",
         guide="[the guide to backups](../../cluster/backup.md)",
         names="""
-            backup.save backup.verify backup.Summary restore backup.Restored backup.preview backup.Preview
+            node.backups backup.save backup.verify backup.Summary restore backup.Restored backup.preview backup.Preview
             backup.Survivor backup.recover backup.Recovered backup.FileCounts scrub verify_config
         """,
     ),
@@ -248,6 +248,10 @@ PARTS = {
     "node.greylist.correspondents": "mail.greylist.records.correspondents.Correspondents",
     "extension.NodeContext.local": "storage.local.LocalStore",
     "extension.GatedMachine.gate": "internal.machines.feature_gate.FeatureGate",
+    "node.config.local": "config.local_keys.LocalConfig",
+    "node.backups": "lifecycle.backup.schedule.ScheduledBackups",
+    "node.teardown": "node.teardown.Teardown",
+    "node.leaders": "internal.waiting.leaders.Leaders",
     "node.members": "membership.api.Members",
     "node.tokens": "membership.api.Tokens",
     "node.certs": "membership.certs.Certs",
@@ -255,40 +259,6 @@ PARTS = {
     "node.maillog": "mail.maillog.api.MailLog",
 }
 """The definitions of those names that are not exported themselves."""
-INTERNAL = {
-    "objects.Replicated": "apply tick",
-    "Migration": "latest name feature",
-    "Node": "facts objects mesh backups verification backup_content bury",
-    "Worker": "connection release patience result error outgoing know request stream greylist config",
-    "Client": "connection release patience result error outgoing know request stream",
-    "WorkerServer": "speaks_first streams threads about facts author opened refusal closed asked trouble",
-    "NodeSettings": "timing bounds outlet nft",
-    "Artefact": "file",
-    "extension.Call": "api resumption repeatable shortcut check_owner method is_open_to is_read_only takes_deadline "
-    "run_in_loop seconds restrict draws_id",
-    "extension.Stream": "greeting peer_certificate certificate member ends authenticated handshake take_unread "
-    "close_with",
-    "extension.NodeContext.local": "begun close",
-    "extension.FeatureTable": "needed_for",
-    "Greylist": "troubles known_settings decided_many close",
-    "node.greylist.lists": "part put_part put_file ruling rule due refresh speak use_delimiters",
-    "node.greylist.records": "page header put put_clients acts",
-    "Config": "troubles close",
-    "Leases": "close",
-    "Lease": "signal close",
-    "Notifications": "close",
-    "Quarantine": "close delivery_for",
-    "Envelope": "values of",
-    "node.files": "start status",
-    "node.maillog": "decided decided_many page troubles durable close",
-    "types.HostFacts": "architecture is_musl missing_target",
-    "types.InstalledState": "active_hash adopted other_directory unused version",
-    "types.LinkInfo": "line_round_trip",
-    "types.Method": "is_reported",
-    "types.TargetHost": "shell",
-    "types.Work": "is_founder keeps_program",
-}
-"""Name -> its members that only the library uses."""
 METHODS_OF_TYPES = ("close", "aclose")
 """The methods that the entries of `raftcluster.types` show beside their fields and operators."""
 CONSTRUCTED = """
@@ -335,12 +305,9 @@ def members(name: str) -> dict[str, Definition]:
 
     shown = {"__call__", *OPERATORS, *(["__init__"] if name in CONSTRUCTED.split() else [])}
     found = collect(definition(name)) if isinstance(definition(name).node, ast.ClassDef) else {}
-    hidden = INTERNAL.get(name, "").split()
-    assert set(hidden) <= set(found), f"{name} lacks {set(hidden) - set(found)}"
-    hidden += [f"a{each}" for each in hidden]
     if name.startswith("types."):
-        hidden += [key for key, each in found.items() if not each.is_field and key not in METHODS_OF_TYPES]
-    return {key: each for key, each in found.items() if key in shown or not (key.startswith("_") or key in hidden)}
+        found = {key: each for key, each in found.items() if each.is_field or key in (*METHODS_OF_TYPES, *shown)}
+    return {key: each for key, each in found.items() if key in shown or not key.startswith("_")}
 
 
 def twins(found: dict[str, Definition]) -> list[str]:
@@ -408,7 +375,12 @@ def _class(name: str, kind: Definition) -> Iterator[str]:
     if constructor := found.pop("__init__", None):
         yield from _method(name, "__init__", constructor)
     rest = {key: each for key, each in found.items() if key not in OPERATORS and key not in asynchronous}
-    fields = [each for each in rest.values() if each.is_field and (each.doc or not isinstance(each.node, ast.Assign))]
+    is_enum = any(ast.unparse(base).endswith("Enum") for base in getattr(kind.node, "bases", ()))
+    fields = [
+        each
+        for each in rest.values()
+        if each.is_field and (each.doc or is_enum or not isinstance(each.node, ast.Assign))
+    ]
     if fields:
         yield "**Attributes:**"
         yield "\n".join(map(_field, fields))

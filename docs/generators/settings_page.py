@@ -9,7 +9,7 @@ from typing import get_args, get_type_hints
 
 from raftcluster.config import rules
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import UNLISTED, Settings
 from tests.support.checkout import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "settings.md"
@@ -94,6 +94,7 @@ def page() -> str:
         f"\n### `{name}`\n\n{textwrap.fill(meaning, WIDTH, break_on_hyphens=False)}\n\n"
         f"* Values: {_values(types[name])}\n* Default: {_shown(defaults[name])}"
         for name, meaning in meanings().items()
+        if name not in UNLISTED
     ]
     kinds = [each for each in vars(rules).values() if isinstance(each, type) and issubclass(each, Rejected)]
     errors = [f"| `{each.code}` | `{each.__name__}` | {each.__doc__} |" for each in kinds if each is not Rejected]

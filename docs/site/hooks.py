@@ -14,13 +14,13 @@ from itertools import cycle
 from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
-from mkdocs.structure.files import File, Files, InclusionLevel
+from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 from pygments.lexers import find_lexer_class_for_filename
 
 from docs.generators import reference
 from docs.generators.anchors import Anchors
-from docs.site import contents, redirects
+from docs.site import contents
 from docs.site.contents import DOCS, LINK, ROOT, entries, is_in_manual, linked_paths, target
 
 OUTSIDE = "repository"
@@ -28,8 +28,6 @@ PICTURES = (".png", ".svg")
 STYLE = DOCS / "site" / "manual.css"
 SOURCE_SETTINGS = "---\nsearch:\n  exclude: true\nhide: [navigation, toc]\n---\n"
 """The page of a source file or of a folder is left out of the search, and gets the whole width of the window."""
-REDIRECT_SETTINGS = "---\nmoved: true\nsearch:\n  exclude: true\n---\n"
-"""The page at an old path only leads on to others, which the search should find instead."""
 SEARCH_STARTER = "assets/instead-of-iframe-worker.js"
 """With "iframe-worker" in this name, the theme's plugin `offline` does not load that library from the internet."""
 SEARCH_STARTER_CODE = """\
@@ -51,13 +49,10 @@ def on_startup(command: str, dirty: bool) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the linked files, the redirects, the style and the start of the search. Drop what the site never loads."""
+    """Add the linked files, the style and the start of the search. Drop what the site never loads."""
     linked = linked_paths()
     for path in linked:
         files.append(File.generated(config, _place(path), content=_content(path, linked)))
-    for path, text in redirects.pages().items():
-        content = REDIRECT_SETTINGS + _with_links_of_site(path, text)
-        files.append(File.generated(config, _place(path), content=content, inclusion=InclusionLevel.NOT_IN_NAV))
     files.append(File.generated(config, f"assets/{STYLE.name}", abs_src_path=str(ROOT / STYLE)))
     [worker] = [file for file in files if re.fullmatch(r"assets/javascripts/workers/search.*\.js", file.src_uri)]
     starter = SEARCH_STARTER_CODE % json.dumps(worker.content_string)
@@ -78,16 +73,6 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
 def on_page_content(content: str, page: Page, config: MkDocsConfig, files: Files) -> str:
     """Name the column in each cell of a wide table. On a phone, the style shows these names in place of the head."""
     return re.sub(r"<table>.*?</table>", lambda table: _with_column_names(table[0]), content, flags=re.DOTALL)
-
-
-def on_post_page(output: str, page: Page, config: MkDocsConfig) -> str:
-    """Send the browser from an old path to the new one. If the page has several successors, the reader chooses."""
-    if not page.meta.get("moved"):
-        return output
-    first, *others = re.findall(r'<li><a href="([^"]+)"', page.content or "")
-    if others:
-        return output
-    return output.replace("</head>", f'<meta http-equiv="refresh" content="0; url={first}"></head>', 1)
 
 
 def _with_column_names(table: str) -> str:

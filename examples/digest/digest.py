@@ -169,15 +169,14 @@ class HeldMail:
     def release(self, copy: Copy) -> str:
         """Release a copy unless it is malware, and return what to tell its recipient."""
         try:
-            # `release` would deliver malware, and a search result does not always know of it.
-            if self._quarantine.is_malware(copy.message["id"]):
-                return "Not released, because it contains malware"
             self._quarantine.release(copy.message["id"], copy.number, author=f"digest {copy.mailbox}")
         except (AlreadyDelivered, Claimed):  # The form was sent twice.
             return "Already on its way"
         except UnknownMessage:
             return "No longer held"
         except RaftclusterError as error:
+            if error.code == "quarantine-malware":  # A search result does not always know of it.
+                return "Not released, because it contains malware"
             log.warning("cannot release %s to %s: %s", copy.message["id"], copy.mailbox, error)
             if isinstance(error, OutcomeUnknown):
                 return "Perhaps released, so look in your mailbox before you try again"
@@ -224,7 +223,7 @@ class Progress(msgspec.Struct):
 
 def send_digests(worker: Worker, settings: Settings, links: Links) -> None:
     """Finish an interrupted round, or send this period's round, unless another host does so or has done so."""
-    with suppress(LeaseHeld), worker.lease(LEASE, seconds=LEASE_SECONDS, strict=True) as lease:
+    with suppress(LeaseHeld), worker.lease(LEASE, seconds=LEASE_SECONDS) as lease:
         stored = worker.config.entry(PROGRESS_KEY, consistency="linearizable")
         progress = msgspec.convert(stored["value"], Progress) if stored else Progress()
         revision = stored["revision"] if stored else 0

@@ -48,19 +48,19 @@ class Client(CoreClient):
             timeout: The timeout in seconds for each call that is not given a deadline.
         """
         super().__init__(path, timeout=timeout)
-        self.know(files.CALLS, greylist.CALLS, maillog.CALLS, quarantine.CALLS)
-        self.know(remote_lists.CALLS, remote_records.CALLS, remote_reading.CALLS)
-        self.files = files.RemoteFiles(self)
-        self.greylist = greylist.RemoteGreylist(self)
-        self.maillog = maillog.RemoteMailLog(self)
-        self.quarantine = quarantine.RemoteQuarantine(self)
+        self._client.know(files.CALLS, greylist.CALLS, maillog.CALLS, quarantine.CALLS)
+        self._client.know(remote_lists.CALLS, remote_records.CALLS, remote_reading.CALLS)
+        self.files = files.RemoteFiles(self._client)
+        self.greylist = greylist.RemoteGreylist(self._client)
+        self.maillog = maillog.RemoteMailLog(self._client)
+        self.quarantine = quarantine.RemoteQuarantine(self._client)
 
     def backup(
         self,
         path: str | os.PathLike[str],
         *,
         local: bool = False,
-        with_mail: bool = False,
+        with_mail: bool = True,
         progress: Callable[[str], None] = lambda text: None,
     ) -> dict[str, Value]:
         """Write the state of the cluster to a file, and verify the file. See `Node.backup`.
@@ -97,12 +97,12 @@ class Client(CoreClient):
             since: The time of the first entry, in seconds since the epoch.
             follow: Continue with new entries as they are written. Without `since`, only new entries are read.
         """
-        return RemoteIteration(LogCursor(self, since, follow))
+        return RemoteIteration(LogCursor(self._client, since, follow))
 
     def _own_logs(self, since: float | None, *, follow: bool) -> Iteration[Value]:
         """Return batches like `logs`, but only from this node's own mail log."""
-        return RemoteIteration(LogCursor(self, since, follow, own_only=True))
+        return RemoteIteration(LogCursor(self._client, since, follow, own_only=True))
 
     def alogs(self, since: float | None = None, *, follow: bool = False) -> AsyncIteration[Value]:
         """Return the batches of `logs`, for `async for`."""
-        return AsyncRemoteIteration(LogCursor(self, since, follow))
+        return AsyncRemoteIteration(LogCursor(self._client, since, follow))

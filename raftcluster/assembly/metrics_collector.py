@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftcluster.calls.node_client import wait_for_result
 from raftcluster.errors import RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.install_advice import PROMETHEUS_CLIENT, install_command
 from raftcluster.internal.throttling.quiet_log import QuietLog
@@ -114,7 +115,8 @@ def _reader(source: object) -> Callable[[], list[Family]]:
     raise invalid("sources", source, "give a Node, a Service, a Worker or a Client")
 
 
-def _read_remote(client: NodeApi) -> list[Family]:
+def _read_remote(source: NodeApi) -> list[Family]:
+    client = internals(source)
     outgoing = client.outgoing(METRICS.name, {}, None)
     outgoing = outgoing._replace(seconds=ANSWER_SECONDS, max_seconds=ANSWER_SECONDS, patience=PATIENCE_SECONDS)
     return list(wait_for_result(client, outgoing))

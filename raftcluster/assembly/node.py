@@ -57,11 +57,15 @@ class NodeSettings(TypedDict, total=False):
     The value is stored in the data directory.
     """
     timing: Timing | None
+    """The heartbeat interval and the timeouts of Raft. Only tests change them."""
     bounds: Bounds | None
+    """The limits on the size of entries, and on how many may be pending. Only tests change them."""
     allow_other_engine: bool
     """Allow a version of pysyncobj that raftcluster is not tested with. The `engine` alarm then stays active."""
     outlet: SystemLog | None
+    """The system log that receives the node's events. The default is the journal, or else syslog."""
     nft: Nft | None
+    """The interface to the host's firewall. The default is the `nft` command; only tests replace it."""
     alarm_command: str | None
     """A shell command that one member runs when an alarm is raised or cleared; see docs/cluster/monitoring.md."""
     files: str | os.PathLike[str] | None
@@ -142,7 +146,7 @@ class Node(CoreNode):
             timing=timing,
             bounds=bounds,
             allow_other_engine=allow_other_engine,
-            outlet=outlet,
+            system_log=outlet,
             nft=nft,
             alarm_command=alarm_command,
             roster=roster,
@@ -152,17 +156,15 @@ class Node(CoreNode):
         """Open the directory. In a cluster without mail, refuse any mail settings before anything is stored."""
         super()._open_directory(path)
         if self._needed_features and not self.has_mail:
-            raise without_mail(self.facts["cluster"], self._needed_features[0])
+            raise without_mail(self._facts["cluster"], self._needed_features[0])
 
     def _open_extensions(self) -> None:
         """Open the extensions, and expose the APIs of the mail extensions as attributes."""
         super()._open_extensions()
         if self._mail is not None:
             self.greylist = self._mail.greylist.greylist
-            self.activity = self._mail.greylist.activity
             self.files = self._mail.files.files
             self.quarantine = self._mail.quarantine.quarantine
-            self.keeper = self._mail.quarantine.held_mail
             self.maillog = self._mail.maillog.maillog
 
     @classmethod
@@ -183,7 +185,7 @@ class Node(CoreNode):
             path: The data directory, created by `init`, `join` or `restore`.
             product: The embedding application, as "name/version". Nodes with different product names cannot form a
                 cluster together.
-            ready_seconds: How long to wait for a leader. With 0, the call returns immediately, even without a quorum.
+            ready_seconds: How long to wait for a leader. With 0, the call needs no quorum, and waits for no other node.
             settings: The keys of `NodeSettings`, such as `machines` for the application's own state machines.
 
         Raises:
@@ -221,7 +223,7 @@ class Node(CoreNode):
 
     def _mail_extensions(self, wanted: str) -> MailExtensions:
         if self._mail is None:
-            raise without_mail(self.facts["cluster"], wanted)
+            raise without_mail(self._facts["cluster"], wanted)
         return self._mail
 
     if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.

@@ -13,6 +13,7 @@ from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Refusal
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.forming.mark import MarkAlarm
 from raftcluster.server.service import CoreService
@@ -24,7 +25,7 @@ log = get_logger("raftcluster.forming")
 
 
 class Service(CoreService[Node]):
-    """A node with its policy server, control socket and worker socket, which run for the duration of a `with` block.
+    """A node with its control socket and the servers that you ask for, which run for the duration of a `with` block.
 
     Entering the block waits up to 10 s for a quorum before the policy server starts listening. Without a quorum, the
     policy server answers according to the setting `on_unavailable`. `status` works from the start. Entering raises the
@@ -40,7 +41,7 @@ class Service(CoreService[Node]):
         self,
         path: str | os.PathLike[str],
         *,
-        policy: str | None = defaults.POLICY_ADDRESS,
+        policy: str | None = None,
         deadline: float = limits.CALL_SECONDS,
         workers: str | os.PathLike[str] | None = None,
         workers_group: str | int | None = None,
@@ -59,7 +60,8 @@ class Service(CoreService[Node]):
 
         Args:
             path: The data directory.
-            policy: The address of the policy server, `inet:HOST:PORT` or `unix:/PATH`; None for no server.
+            policy: The address of the policy server, `inet:HOST:PORT` or `unix:/PATH`; None for no server. The server
+                does not authenticate its clients.
             deadline: The time within which the policy server answers, in seconds.
             workers: The path of the worker socket; None for no socket.
             workers_group: The name or id of a group that may also open the worker socket.
@@ -82,7 +84,7 @@ class Service(CoreService[Node]):
             Refusal: The `roster` is for a cluster without mail, and another argument needs mail.
         """
         self._needed_features = mail_features_needed(settings)
-        if policy not in (None, defaults.POLICY_ADDRESS):
+        if policy not in (None, defaults.POLICY_ADDRESS):  # `serve` passes that one in any cluster.
             from raftcluster.mail.policy.server import parse_listen
 
             parse_listen(policy)
@@ -132,11 +134,11 @@ class Service(CoreService[Node]):
         if node.has_mail:
             from raftcluster.mail.policy.extension import PolicyExtension, PolicySettings
 
-            self._policy = next(each for each in node.extensions if isinstance(each, PolicyExtension))
+            self._policy = next(each for each in internals(node).extensions if isinstance(each, PolicyExtension))
             self._policy.settings = PolicySettings(self._policy_address, self._policy_deadline)
         elif self._needed_features:
             node.close()
-            raise without_mail(node.facts["cluster"], self._needed_features[0])
+            raise without_mail(internals(node).facts["cluster"], self._needed_features[0])
         return node
 
     @property
@@ -155,4 +157,4 @@ def _warn_about_mail_mismatch(node: Node) -> None:
         difference = "with mail, but this host's settings have --no-mail"
     else:
         difference = "without mail, but this host's settings lack --no-mail"
-    log.warning("cluster %s was created %s; the node follows the cluster", node.facts["cluster"], difference)
+    log.warning("cluster %s was created %s; the node follows the cluster", internals(node).facts["cluster"], difference)

@@ -67,7 +67,7 @@ class Worker(CoreWorker):
             Rejected: `on_unavailable` is neither `pass` nor `defer`.
         """
         super().__init__(path, timeout=timeout, patience=patience)
-        self.know(greylist.CALLS, maillog.CALLS, quarantine.CALLS)
-        self.greylist = WorkerGreylist(self, on_unavailable)
-        self.maillog = WorkerMailLog(self)
-        self.quarantine = quarantine.RemoteQuarantine(self)
+        self._client.know(greylist.CALLS, maillog.CALLS, quarantine.CALLS)
+        self.greylist = WorkerGreylist(self._client, on_unavailable)
+        self.maillog = WorkerMailLog(self._client)
+        self.quarantine = quarantine.RemoteQuarantine(self._client)

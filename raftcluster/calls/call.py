@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, fields
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple, get_args
@@ -56,7 +56,7 @@ class Shortcut(NamedTuple):
     """The key in the socket's statistics under which these calls are counted."""
     probe: Callable[[Any], None]
     """Tests the call on its owner, without a client or any lasting effect. Raises an exception on failure."""
-    list_of: Call | None = None
+    list_of: SocketCall | None = None
     """For a list call, the call that it makes many times over; see `protocol`.
 
     `submit` then calls its callback until each item has had one answer. The result is a pair: the places of some items
@@ -107,18 +107,32 @@ class Call:
     """A function that removes secrets from a result before it is sent to a user with read-only access."""
     is_stream: bool = False
     """Whether the call returns an iterator, whose items a client reads with `stream`. No item may be None."""
+    is_brief: bool = False
+    """True if the call has no `deadline` argument, and the node completes it within the default deadline."""
 
-    # Only the library's own calls have the following fields, since a client must know them in advance.
+    def __post_init__(self) -> None:
+        if self.right not in (None, *get_args(Right)):
+            raise invalid("right", self.right, f'give the call {self.name} the right "read" or "change", or None')
+        check_not_async(self.name, self.run)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SocketCall(Call):
+    """A `Call` as the sockets and their clients see it.
+
+    Only the library's own calls set the further fields, since a client must know them in advance.
+    """
+
     api: Callable[..., Any] | None = None
     """The function whose signature defines the call's parameters. Clients read the default deadline from it."""
+    part: Callable[[Any], Any] | None = None
+    """Returns the object that has the call's method, given the owner, if that object has no public attribute path."""
     resumption: Resumption | None = None
     repeatable: bool = True
     """Whether a worker may retry the call after a lost connection.
 
     A retry does not apply the call's commands twice, but it does repeat any other side effects.
     """
-    is_brief: bool = False
-    """True if the call has no `deadline` argument, and the node completes it within the default deadline."""
     shortcut: Shortcut | None = None
     run_in_loop: Run | None = None
     """The asyncio version of `run`. It lets the socket's event loop execute a read without using a thread.
@@ -133,10 +147,12 @@ class Call:
     name that is recorded.
     """
 
-    def __post_init__(self) -> None:
-        if self.right not in (None, *get_args(Right)):
-            raise invalid("right", self.right, f'give the call {self.name} the right "read" or "change", or None')
-        check_not_async(self.name, self.run)
+    @classmethod
+    def of(cls, call: Call) -> SocketCall:
+        """Return an extension's call in the form that the sockets serve."""
+        if isinstance(call, SocketCall):
+            return call
+        return cls(**{field.name: getattr(call, field.name) for field in fields(Call)})
 
     def check_owner(self, owner: Any) -> None:
         """Raise `Rejected` unless the call can be executed on `owner`."""
@@ -154,6 +170,9 @@ class Call:
 
     def method(self, owner: Any) -> Run:
         """Return the function that executes the call on `owner`."""
+        if self.part is not None:
+            method: Run = getattr(self.part(owner), self.name.rpartition(".")[2])
+            return method
         return attrgetter(self.name)(owner) if self.run is None else partial(self.run, owner)
 
     def is_open_to(self, right: Right) -> bool:

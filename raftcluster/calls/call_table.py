@@ -15,7 +15,9 @@ methods:
 
 A call is executed by its owner: the node for the core's calls, and otherwise the extension that has the table. The
 call's name is the attribute path of the owner's method, unless the declaration provides a function
-`run(owner, **arguments)`. Arguments and results are plain values, so records arrive as dicts. `returns=` specifies
+`run(owner, **arguments)`, or the `part` that has the method.
+
+Arguments and results are plain values, so records arrive as dicts. `returns=` specifies
 their `TypedDict`, which a test compares with the record.
 """
 
@@ -25,12 +27,13 @@ import inspect
 import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import update_wrapper, wraps
+from operator import attrgetter
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, overload
 
-from raftcluster.calls.call import Call, Resumption, Right, Run
+from raftcluster.calls.call import Resumption, Right, Run, SocketCall
 from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import RaftclusterError
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
@@ -52,11 +55,15 @@ class Returns(Generic[T]):
     """Names the type of a result for type checkers, as in `Returns[list[MemberDict]]`."""
 
 
-class CallFields(TypedDict, total=False):
-    """The options of a call declaration. All but the last two are fields of `Call`."""
+class _DeclaredFields(TypedDict, total=False):
+    right: Right | None
+    part: Callable[[Any], Any]
+
+
+class CallFields(_DeclaredFields, total=False):
+    """The options of a call declaration. All but the last four are fields of `SocketCall`."""
 
     workers: bool
-    right: Right | None
     redact: Run
     restrict: Run
     repeatable: bool
@@ -65,8 +72,19 @@ class CallFields(TypedDict, total=False):
     run_in_loop: Run
     prepare: Callable[[Any, dict[str, Any]], dict[str, Value]]
     """Converts the arguments to plain values in the client, given the `ApiPart` and the arguments by name."""
+    check: Callable[[Any], None]
+    """Raises `Incomplete` in the client for the report of a bulk call. An error from the node could not carry it."""
     has_default: bool
     """Whether the call may return its `default` argument. That value stays in the client, so it may be any object."""
+    sends_consistency: bool
+    """Whether the client always names the `consistency`, and the node reads locally if a client does not.
+
+    Set this if the default was "local" in release 1.0, whose command line names none and must work without a quorum.
+    """
+
+
+_CLIENT_FIELDS: Final = ("prepare", "check", "has_default", "sends_consistency")
+_Binder = Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]
 
 
 class ApiPart:
@@ -81,17 +99,17 @@ class ApiPart:
 
 
 class CallTable:
-    """The calls of one feature. See `Call` and `CallFields` for the options with which a call is declared."""
+    """The calls of one feature. See `SocketCall` and `CallFields` for the options with which a call is declared."""
 
-    def __init__(self, errors: Mapping[str, type[Rejected]] | None = None) -> None:
-        """Create a table. `errors` maps codes to the feature's `Rejected` subclasses, which clients then raise."""
+    def __init__(self, errors: Mapping[str, type[RaftclusterError]] | None = None) -> None:
+        """Create a table. `errors` maps codes to the feature's error classes, which clients then raise."""
         self.errors = errors or {}
-        self._calls: dict[str, Call] = {}
+        self._calls: dict[str, SocketCall] = {}
 
-    def __iter__(self) -> Iterator[Call]:
+    def __iter__(self) -> Iterator[SocketCall]:
         return iter(self._calls.values())
 
-    def add(self, call: Call) -> Call:
+    def add(self, call: SocketCall) -> SocketCall:
         """Add a call without generating a client method, and return it."""
         self._calls[call.name] = call
         return call
@@ -124,9 +142,13 @@ class CallTable:
         `returns` is required if the result of `api` contains records, which arrive as dicts.
         """
         prepare = fields.get("prepare")
+        check = fields.get("check")
         has_default = fields.get("has_default")
-        self._add(name, api, run, fields)
         by_name = _binder(api)
+        if fields.get("sends_consistency"):
+            run = _local_by_default(name)
+            by_name = _with_consistency(by_name, inspect.signature(api).parameters["consistency"].default)
+        self._add(name, api, run, fields)
 
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
@@ -135,7 +157,10 @@ class CallTable:
             if has_default and "default" in given:
                 result = _client(self).call(name, **{**given, "default": _NOT_SET})
                 return given["default"] if _is_not_set(result) else result
-            return _client(self).call(name, **given)
+            result = _client(self).call(name, **given)
+            if check is not None:
+                check(result)
+            return result
 
         async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
@@ -144,7 +169,10 @@ class CallTable:
             if has_default and "default" in given:
                 result = await _client(self).acall(name, **{**given, "default": _NOT_SET})
                 return given["default"] if _is_not_set(result) else result
-            return await _client(self).acall(name, **given)
+            result = await _client(self).acall(name, **given)
+            if check is not None:
+                check(result)
+            return result
 
         return _like(api, method, returns), _like(api, amethod, returns)
 
@@ -188,23 +216,23 @@ class CallTable:
 
         return method, amethod
 
-    def _add(self, name: str, api: Run, run: Run | None, fields: Mapping[str, Any]) -> Call:
+    def _add(self, name: str, api: Run, run: Run | None, fields: Mapping[str, Any]) -> SocketCall:
         return self.add(
-            Call(
+            SocketCall(
                 name,
                 api=api,
                 run=run,
-                **{key: value for key, value in fields.items() if key not in ("prepare", "has_default")},
+                **{key: value for key, value in fields.items() if key not in _CLIENT_FIELDS},
             )
         )
 
     def declared(
-        self, name: str, run: Run | None = None, *, workers: bool = False, right: Right | None = None
+        self, name: str, run: Run | None = None, *, workers: bool = False, **fields: Unpack[_DeclaredFields]
     ) -> Callable[[Callable[Concatenate[Any, P], T]], Callable[Concatenate[Any, P], T]]:
         """Return a decorator that turns a method without a body into a call. By default, workers may not make it."""
 
         def decorate(declaration: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-            method, _ = self.call(name, declaration, run, workers=workers, right=right)
+            method, _ = self.call(name, declaration, run, workers=workers, **fields)
             return method
 
         return decorate
@@ -243,7 +271,16 @@ def _client(owner: Any) -> StreamClient:
     return getattr(owner, "_client", owner)  # type: ignore[no-any-return]
 
 
-def _binder(api: Callable[..., object]) -> Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]:
+def _local_by_default(name: str) -> Run:
+    """Return a function that executes the call `name` on its owner, locally unless it is given a `consistency`."""
+    return lambda owner, /, consistency="local", **given: attrgetter(name)(owner)(consistency=consistency, **given)
+
+
+def _with_consistency(by_name: _Binder, default: Value) -> _Binder:
+    return lambda arguments, more: {"consistency": default, **by_name(arguments, more)}
+
+
+def _binder(api: Callable[..., object]) -> _Binder:
     """Return a function that maps arguments to parameter names, raising `TypeError` as a call of `api` would.
 
     It also applies the rule of `plain_arguments`.

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar
 
-from raftcluster.calls.call import Call
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_client import NodeClient
 from raftcluster.calls.node_connection import NodeConnection
@@ -20,9 +20,9 @@ from raftcluster.internal.waiting.lines import Lines, Outlook
 T = TypeVar("T")
 
 CHANGES: Final = "changes.watch"
-"""The name of the change notification stream. A node of release 0.2 refuses it, and waiters then poll."""
+"""The name of the change notification stream. While it is not open, waiters poll."""
 REQUEST_SECONDS: Final = 1.0
-"""Delay before the stream is requested again after the node refused or ended it. The node may have been upgraded."""
+"""Delay before the stream is requested again after the node refused or ended it."""
 
 
 class RemoteLines(Lines):
@@ -59,7 +59,7 @@ class RemoteLines(Lines):
         connection = self._client.connection()
         with self._lock:
             if self._stream is None and time.monotonic() >= self._next_request:
-                call = Call(CHANGES, is_stream=True)
+                call = SocketCall(CHANGES, is_stream=True)
                 outgoing = OutgoingCall(call, {"machine": self._machine}, None, math.inf, math.inf)
                 self._stream = connection.send(outgoing, partial(self._on_answer, connection))
             return self._is_signalled

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from raftcluster.calls.call import Call
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.conversation import Disconnected, OutgoingCall
 from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient, wait_for_result
 from raftcluster.calls.node_connection import NodeConnection
@@ -41,7 +41,7 @@ class RemoteCursor:
     """A `Cursor` and an `AwaitedCursor` over the items of one stream."""
 
     def __init__(
-        self, client: NodeClient, call: Call, arguments: dict[str, Value], origin: Origin | None = None
+        self, client: NodeClient, call: SocketCall, arguments: dict[str, Value], origin: Origin | None = None
     ) -> None:
         self.on_item: Callable[[], None] = lambda: None
         """Called on the connection's thread when there is something to take."""
@@ -233,10 +233,10 @@ class StreamClient(NodeClient):
         return AsyncRemoteIteration(self._cursor(method, arguments))
 
     def _cursor(self, method: str, arguments: dict[str, Value]) -> RemoteCursor:
-        return RemoteCursor(self, self._calls.get(method) or Call(method, is_stream=True), arguments)
+        return RemoteCursor(self, self._calls.get(method) or SocketCall(method, is_stream=True), arguments)
 
 
-def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list[Value]:
+def listing(client: NodeClient, call: SocketCall, arguments: dict[str, Value]) -> list[Value]:
     """Return all items of a stream that is used only to transfer a long result.
 
     Unlike other streams, it has the timeout of a plain call.

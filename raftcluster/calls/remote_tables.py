@@ -16,6 +16,7 @@ from typing import TypeVar
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
+from raftcluster.internal.machines.all_rows import ALL_ROWS
 from raftcluster.internal.machines.scoped_tables import run_scoped
 from raftcluster.machine import ReadTables
 
@@ -38,9 +39,16 @@ class _Rows:
         return self._read((table, key))  # type: ignore[no-any-return]
 
     def scan(
-        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
+        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = ALL_ROWS
     ) -> list[tuple[bytes, bytes]]:
-        return [(key, row) for key, row in self._read((table, start, stop, limit))]
+        if limit is not ALL_ROWS:
+            return [(key, row) for key, row in self._read((table, start, stop, limit))]
+        rows = page = self.scan(table, start, stop, limits.SCAN_ROWS)  # The node reads no more in one scan.
+        while len(page) == limits.SCAN_ROWS:
+            last_key, _ = page[-1]
+            page = self.scan(table, last_key + b"\0", stop, limits.SCAN_ROWS)
+            rows += page
+        return rows
 
     def _read(self, wanted: Read) -> Value:
         if wanted not in self._rows:

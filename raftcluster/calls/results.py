@@ -261,7 +261,7 @@ class WebTokenDict(TypedDict):
 
 
 class RevokedLinksDict(TypedDict):
-    """The number of help desk links that were revoked, or None if there was no quorum."""
+    """The number of help desk links that were revoked. A node of 1.0 gives None if it has no quorum."""
 
     links: int | None
 

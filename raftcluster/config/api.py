@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, cast, overload
+from typing import Any, NamedTuple, cast, overload
 
 from raftcluster import codec
 from raftcluster.codec import Value
@@ -64,18 +64,28 @@ from raftcluster.config.typed_settings import (
     read_values,
 )
 from raftcluster.config.uploads import Peers, Upload
+from raftcluster.config.usable_values import Version
 from raftcluster.config.worker_problems import WorkerProblems
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_deadline, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.plain_arguments import plain_arguments
+from raftcluster.internal.private import internals
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.machine import ReadTables
+
+
+class ConfigInternals(NamedTuple):
+    """The private members of `Config` that its node and the node's sockets use."""
+
+    alarms: Callable[[], dict[str, str]]
+    close: Callable[[], None]
+    worker_problems: WorkerProblems
 
 
 @plain_arguments()
@@ -115,16 +125,17 @@ class Config:
         self._host = host
         self._members = members
         self._peers = peers or Peers()
-        self._rows = local
         # Calls from workers use these two as well.
         self._register_schema = partial(register_schema, host)
         self._read_values = partial(read_values, host)
-        self._typed = TypedSettings(self._register_schema, self._read_values)
+        self._typed = TypedSettings(
+            self._register_schema, self._read_values, self._versions, lambda: self._host.name, self._report_load
+        )
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
         self._reconciler = ConfigReconciler(
             host.name, lambda prefix, copy: self._read_update(prefix, copy.position), partial(report, host), confirm
         )
-        self.worker_problems = WorkerProblems(self._on_worker_progress)  # Fed by the `config.problem` call.
+        self._worker_problems = WorkerProblems(self._on_worker_progress)  # Fed by the `config.problem` call.
         self._is_repetition = partial(is_repetition, host)  # Also used by the shared files and the sockets.
         self.local = LocalConfig(local, self._on_local_change)
         # Local keys have no history. This token takes the place of its digest, and is replaced at each change.
@@ -245,7 +256,7 @@ class Config:
                 sent = upload.replace_large(wanted, packed, len(codec.pack(compared)))
                 if deadline is None:
                     end += time.monotonic() - upload_began
-            except Rejected:
+            except (Rejected, TryAgain):
                 if not self._is_repetition():
                     raise
                 # This is a retry. An empty transaction fetches the original result and cannot change anything.
@@ -357,6 +368,8 @@ class Config:
     ) -> Any:
         """Return the values below `prefix` as an instance of their type. A field whose key is not set has its default.
 
+        A stored change that the type refuses, such as a mistyped date, is ignored, and raises the alarm `config`.
+
         Args:
             prefix: The part of the keys before their last `/`.
             model: A msgspec struct or a pydantic model. If this process has no type for `prefix` yet, `model` is
@@ -367,7 +380,7 @@ class Config:
 
         Raises:
             Rejected: This process has registered another type for `prefix`, or has none and `model` is not given.
-            InvalidValue: The type does not accept the values, or the cluster has another type as version 1.
+            InvalidValue: The type accepts no kept revision of the values, or the cluster has another type as version 1.
             Unavailable: The type is new to the cluster, and there is no quorum to register it.
         """
         return self._typed.load(prefix, model, node, consistency, core_limits.CALL_SECONDS)
@@ -429,12 +442,18 @@ class Config:
 
     areports = twin(reports)
 
-    def troubles(self) -> dict[str, str]:
+    def _versions(self, key: str) -> list[Version]:
+        return [Version(each.revision, each.number, each.value, each.deleted) for each in self.history(key)]
+
+    def _report_load(self, source: str, problem: str) -> None:
+        self._worker_problems.note(time.monotonic(), source, problem, process="the node")
+
+    def _alarms(self) -> dict[str, str]:
         """Return this node's alarm about failing or hung `apply` callbacks, as a dict from alarm code to message.
 
         Callbacks in the node's workers are included. The result is usually empty.
         """
-        problems = "; ".join(self._reconciler.problems() + self.worker_problems.texts(time.monotonic()))
+        problems = "; ".join(self._reconciler.problems() + self._worker_problems.texts(time.monotonic()))
         remedy = "correct the value or fix the cause; the node retries automatically"
         return {"config": f"the configuration is not applied: {problems} ({remedy})"} if problems else {}
 
@@ -646,14 +665,13 @@ class Config:
     def _awatch(self, prefix: str, since: int | None, is_visible: KeyFilter) -> AsyncIteration[ConfigVersion]:
         return self._followers.add(AsyncIteration(self._cursor(prefix, since, is_visible)))
 
-    def close(self) -> None:
-        """Stop all watches and `apply` callbacks, and close the storage of `local`.
+    def _close(self) -> None:
+        """Stop all watches and `apply` callbacks.
 
         Called by `Node.close`. Idempotent.
         """
         self._followers.close()
         self._reconciler.close()
-        self._rows.close()
 
     def _on_apply(self, index: int) -> None:
         self._followers.signal()
@@ -671,11 +689,15 @@ class Config:
         position = CopyPosition(self.revision(), self._local_token, self._host.name)
         if since is not None and since.digest == position.digest:
             return Update(position, is_complete=False, rows=[])
-        rows = [(key, 0, codec.pack(value)) for key, value in self.local.values(prefix).items() if is_visible(key)]
+        rows = [
+            (key, 0, codec.pack(value))
+            for key, value in internals(self.local).values(prefix).items()
+            if is_visible(key)
+        ]
         return Update(position, is_complete=True, rows=rows)
 
     def _on_worker_progress(self) -> None:
-        self._reconciler.report_for_workers(lambda: self.worker_problems.progress(time.monotonic()))
+        self._reconciler.report_for_workers(lambda: self._worker_problems.progress(time.monotonic()))
 
     def _cursor(self, prefix: str, since: int | None, is_visible: KeyFilter = any_key) -> StreamCursor[ConfigVersion]:
         check_prefix(prefix)
@@ -703,6 +725,10 @@ class Config:
             return page._replace(changes=[each for each in page.changes if is_visible(each.key)])
 
         return StreamCursor(self._host, NAME, begin, confirm, read)
+
+    @property
+    def _internals(self) -> ConfigInternals:
+        return ConfigInternals(self._alarms, self._close, self._worker_problems)
 
 
 def roll_back(found: Sequence[Difference], prefix: str, transact: Callable[..., int], **options: Any) -> int:

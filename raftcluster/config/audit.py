@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
 
 from raftcluster.config.history import list_changes
-from raftcluster.config.machine import NAME, read_changes, read_revision
+from raftcluster.config.machine import NAME, ConfigVersion, read_changes, read_revision
 from raftcluster.events.audit import NAMED_ITEMS, PAGE_CHANGES, Audited, AuditTrail, TrailStep, author_fields, missed
 from raftcluster.internal.host import Host
 
@@ -22,7 +22,14 @@ class ConfigTrail(AuditTrail):
         return host.query(NAME, lambda tables, _: read_revision(tables))
 
     def newest(self, host: Host, limit: int) -> Iterator[Audited]:
-        for revision, together in groupby(list_changes(host, "", limit), attrgetter("revision")):
+        def changes() -> Iterator[ConfigVersion]:
+            # A page counts keys, whereas `limit` counts revisions, each of which may change many keys.
+            before = None
+            while page := list_changes(host, "", limit, before):
+                yield from page
+                before = page[-1].revision
+
+        for revision, together in islice(groupby(changes(), attrgetter("revision")), limit):
             changed = list(together)
             first = changed[0]
             action = "delete" if all(each.deleted for each in changed) else "set"

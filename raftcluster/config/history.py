@@ -13,6 +13,7 @@ from raftcluster.config.machine import NAME, ChangePage, ConfigVersion, read_at,
 from raftcluster.config.rules import KeyFilter, any_key, check_prefix, check_revision
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import Host
+from raftcluster.internal.machines.absence import look_up
 
 KEYS: Final = 50  # keys read per step; each takes up to a millisecond on the tick thread
 ACCESS_LINKS: Final = "help-desk/links/"
@@ -61,11 +62,13 @@ def values_at(host: Host, revision: int, prefix: str) -> dict[str, ConfigVersion
     def read(after: str) -> list[ConfigVersion]:
         return host.query(NAME, lambda tables, _: read_at(tables, prefix, revision, after, KEYS))
 
+    def check_reached() -> None:
+        if revision > (last := newest_revision(host)):
+            raise Rejected(f"there is no revision {revision}", subject="revision", remedy=f"the newest is {last}")
+
     check_prefix(prefix)
     check_revision(revision)
-    last = newest_revision(host)
-    if revision > last:
-        raise Rejected(f"there is no revision {revision}", subject="revision", remedy=f"the newest is {last}")
+    look_up(host, NAME, check_reached)
     found: dict[str, ConfigVersion] = {}
     after = ""
     while page := read(after):

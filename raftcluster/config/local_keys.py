@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from raftcluster.codec import Value, unpack
 from raftcluster.config.rules import check_local_key, pack_value
@@ -28,7 +28,12 @@ class LocalRows(Protocol):
     @property
     def begun(self) -> bool: ...
 
-    def close(self) -> None: ...
+
+class LocalConfigInternals(NamedTuple):
+    """The private members of `LocalConfig` that the parts with local settings use."""
+
+    guard: Callable[[str, Check, Callable[[], None]], None]
+    values: Callable[[str], dict[str, Value]]
 
 
 @plain_arguments()
@@ -46,7 +51,7 @@ class LocalConfig:
         self._guards: list[tuple[str, Check, Callable[[], None]]] = []
         self._lock = threading.RLock()  # makes checking and writing a value atomic
 
-    def guard(self, prefix: str, check: Check, changed: Callable[[], None]) -> None:
+    def _guard(self, prefix: str, check: Check, changed: Callable[[], None]) -> None:
         """Register callbacks that validate and observe changes to the keys below `prefix`.
 
         Before each change, `check` is called with the values below the prefix as they would be afterward, and can veto
@@ -84,7 +89,7 @@ class LocalConfig:
         """Return the keys with `prefix` that are set on this node, in sorted order."""
         return [key.decode() for key in self._rows.keys(prefix.encode("utf-8", "replace"))]
 
-    def values(self, prefix: str) -> dict[str, Value]:
+    def _values(self, prefix: str) -> dict[str, Value]:
         """Return the values below `prefix` by key, without creating the storage if it does not exist yet."""
         rows = self._rows.keys(prefix.encode()) if self._rows.begun else []
         found = ((key, self._rows.get(key)) for key in rows)
@@ -94,6 +99,10 @@ class LocalConfig:
         """Run the checks of the guards that cover `key`, and return the functions to call after the change."""
         concerned = [each for each in self._guards if key.startswith(each[0])]
         for prefix, check, _ in concerned:
-            others = {name: value for name, value in self.values(prefix).items() if name != key}
+            others = {name: value for name, value in self._values(prefix).items() if name != key}
             check({**others, **change})
         return [self._on_change, *(changed for _, _, changed in concerned)]
+
+    @property
+    def _internals(self) -> LocalConfigInternals:
+        return LocalConfigInternals(self._guard, self._values)

@@ -27,14 +27,14 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision, allowing_sigpipe
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.flags import Flag
 
 CONFIG_CATCH_UP_SECONDS: Final = 5.0
 """How long the reconciler waits for a quorum before it first runs the callbacks. Enough for several elections."""
 
 
-log = get_logger("raftcluster.config")
+log = get_queued_logger("raftcluster.config")
 
 Apply = Callable[[Mapping[str, Value], int], None]
 """A callback that receives the values by key, and the revision."""

@@ -55,7 +55,7 @@ def register_schema(host: Host, /, prefix: str, document: Value, version: int, d
     if type(version) is not int or not 0 < version < 2**31:
         raise Rejected(f"{version!r:.40} is not a valid schema version", subject=prefix, remedy="use 1, 2, 3, ...")
     pack_value(document, limits.CONFIG_INLINE_BYTES)
-    document = to_supported(document)  # Workers of earlier releases do not do this themselves.
+    document = to_supported(document)  # A caller other than `register` may not have done this.
     check_document(document, patterns=True)
     end = time.monotonic() + deadline
     kept: dict[str, Value] = {}

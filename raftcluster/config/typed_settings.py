@@ -12,7 +12,8 @@ import sys
 import time
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 
@@ -23,6 +24,7 @@ from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
 from raftcluster.config.rules import KINDS, InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
+from raftcluster.config.usable_values import Version, usable_values
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import CALL_SECONDS
@@ -33,11 +35,8 @@ from raftcluster.machine import ReadTables
 Model = TypeVar("Model")
 
 _REFERENCE: Final = "#/$defs/"
-_DESCRIBED: Final = (
-    *(None, types.NoneType, bool, int, float, str, bytes, Any),
-    *(list, tuple, dict, set, frozenset, Set, Sequence, Mapping, ..., typing.Union, types.UnionType),
-)
-"""The types and typing constructs that a schema can validate completely."""
+REPORT_SECONDS: Final = 5.0
+"""While the stored values do not fit, `load` searches their history and renews the alarm at most this often."""
 
 _KEYS_TITLE: Final = "a dict whose keys match "
 """Prefix of a schema title that carries the pattern for a dict's keys.
@@ -78,6 +77,15 @@ class AsyncLoad(Protocol):
     ) -> Any: ...
 
 
+class _Substitute(NamedTuple):
+    """The values that `load` uses in place of stored ones that do not fit."""
+
+    model: type
+    stored: Mapping[str, Value]
+    usable: dict[str, Value] | None
+    until: float
+
+
 class TypedSettings:
     """The settings types that this process has registered. Thread-safe."""
 
@@ -85,26 +93,29 @@ class TypedSettings:
         self,
         register: Callable[[str, Value, int, float], int],
         values: Callable[..., Mapping[str, Value]],
+        history: Callable[[str], Sequence[Version]],
+        node_name: Callable[[], str],
+        report: Callable[[str, str], None],
     ) -> None:
         """Create an empty registry.
 
         `register` runs `register_schema` on the node, and `values` runs `read_values` there. In a worker, both are
-        remote calls.
+        remote calls. `history` returns the kept versions of a key. `report(source, problem)` raises the node's alarm,
+        or ends it if `problem` is empty.
         """
         self._register = register
         self._values = values
+        self._history = history
+        self._node_name = node_name
+        self._report = report
         self._models: dict[str, type] = {}
+        # By prefix and node, while their stored values do not fit.
+        self._substitutes: dict[tuple[str, str | None], _Substitute] = {}
 
     def register(self, prefix: str, model: type, version: int, deadline: float) -> int:
         """Register `model` as the type of the keys below `prefix`. See `Config.register`."""
         version = self._register(prefix, document_of(model), version, deadline)
         self._models[prefix] = model
-        if parsed := parsed_fields(model):
-            log.warning(
-                "only this process can check %s, so an invalid value from the command line would make config.load "
-                "fail; catch InvalidValue there, or use a str with a pattern",
-                ", ".join(f"{prefix}/{name}" for name in parsed),
-            )
         return version
 
     def has_types(self) -> bool:
@@ -137,10 +148,42 @@ class TypedSettings:
                 subject=prefix,
                 remedy="use one class for a prefix, or call config.register to replace it",
             )
+        stored = read(prefix, node, consistency)
         try:
-            return instance_of(registered, prefix, read(prefix, node, consistency))
+            settings = instance_of(registered, prefix, stored)
         except InvalidValue as error:
-            raise InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY) from None
+            usable = self._substitute(registered, prefix, node, stored, error.message)
+            if usable is None:
+                raise InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY) from None
+            return instance_of(registered, prefix, deepcopy(usable))  # The caller may change its instance.
+        if self._substitutes.pop((prefix, node), None) is not None:
+            self._report(f"load {prefix} {node}", "")
+        return settings
+
+    def _substitute(
+        self, model: type, prefix: str, node: str | None, stored: Mapping[str, Value], problem: str
+    ) -> dict[str, Value] | None:
+        """Report the `problem` of the `stored` values, and return those to use instead, or None if there are none."""
+        known = self._substitutes.get((prefix, node))
+        if known is not None and known.model is model and known.stored == stored and time.monotonic() < known.until:
+            return known.usable
+        layers = {False: prefix}
+        if node != _CLUSTER:
+            layers[True] = override(node or self._node_name(), prefix)
+        names = {*stored, *document_of(model).get("properties", ())}
+        histories = {
+            (is_override, name): self._history(f"{start}/{name}")
+            for is_override, start in layers.items()
+            for name in names
+        }
+        usable = usable_values(histories, partial(_fits, model, prefix))
+        if usable is not None:
+            problem = f"{problem}, so config.load uses earlier values"
+            if known is None or known.stored != stored:
+                log.warning("%s", problem)
+        self._report(f"load {prefix} {node}", problem)
+        self._substitutes[prefix, node] = _Substitute(model, stored, usable, time.monotonic() + REPORT_SECONDS)
+        return usable
 
     def _register_first_version(self, prefix: str, model: type, deadline: float) -> None:
         """Register `model` as version 1, and raise errors that make sense to the caller of `load`."""
@@ -435,28 +478,12 @@ def _annotations(model: Any) -> dict[str, Any]:
     return {field.encode_name: field.type for field in sys.modules["msgspec"].structs.fields(model)}
 
 
-def parsed_fields(model: Any) -> list[str]:
-    """Return the names of the fields with a type such as `date`, which a schema can describe only as a string."""
-    found = []
-    for name, annotation in _annotations(model).items():
-        keyed = _keyed_dict(annotation)
-        if _is_parsed(keyed.values if keyed else annotation):
-            found.append(name)
-    return found
-
-
-def _is_parsed(annotation: Any) -> bool:
-    kind = typing.get_origin(annotation) or annotation
-    arguments = typing.get_args(annotation)
-    if kind is typing.Annotated:
-        return _is_parsed(arguments[0])
-    if kind is typing.Literal or isinstance(kind, enum.EnumType) or _inherits(kind, "pydantic", "SecretStr"):
+def _fits(model: type, prefix: str, values: Mapping[str, Value]) -> bool:
+    try:
+        instance_of(model, prefix, deepcopy(values))  # A validator may change its input.
+    except InvalidValue:
         return False
-    if _inherits(kind, "pydantic", "BaseModel") or _inherits(kind, "msgspec", "Struct"):
-        return any(map(_is_parsed, _annotations(kind).values()))
-    if kind in (dict, Mapping) and arguments and arguments[0] not in (str, Any):  # All keys are stored as strings.
-        return True
-    return kind not in _DESCRIBED or any(map(_is_parsed, arguments))
+    return True
 
 
 def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:

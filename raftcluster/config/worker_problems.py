@@ -1,4 +1,4 @@
-"""Tracking of the errors and progress of the `config.apply` callbacks in a node's workers.
+"""Tracking of the errors and progress of the `config.apply` callbacks in a node's workers, and of `config.load`.
 
 A worker reports its error again after each attempt, so a restarted node learns of the current errors. An error that is
 not repeated, for example because its worker has exited, expires after `KEPT_SECONDS`.
@@ -33,12 +33,14 @@ class WorkerProblems:
         self._lock = threading.Lock()
         self._problems: dict[str, _Problem] = {}
 
-    def note(self, now: float, worker: str, text: str, applied: int | None = None) -> None:
+    def note(
+        self, now: float, worker: str, text: str, applied: int | None = None, *, process: str = "a worker"
+    ) -> None:
         """Record a worker's current error, or "" for none, and the revision that it has `applied`."""
         with self._lock:
             self._problems.pop(worker, None)
             if text:
-                self._problems[worker] = _Problem(f"in a worker, {text}"[:PROBLEM_LENGTH], now + KEPT_SECONDS, applied)
+                self._problems[worker] = _Problem(f"in {process}, {text}"[:PROBLEM_LENGTH], now + KEPT_SECONDS, applied)
             if len(self._problems) > KEPT_WORKERS:
                 del self._problems[next(iter(self._problems))]
             self._newest_applied = max(self._newest_applied, applied or 0)

@@ -15,10 +15,10 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import KIND, VALUE, Result, error_of, rejection
 from raftcluster.errors import SAME_ID, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.host import Completion, Errors
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing.latencies import Latencies
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 WHEEL_SECONDS: Final = 0.02
 """Resolution of the runtime's timer wheel. A call's timeout is rounded up to the next step."""

@@ -3,7 +3,8 @@
 The ring keeps only the result for each id, and its rows must stay identical to those that earlier releases write. Each
 node therefore keeps the log entries that produced those results in memory, and looks up an id's first use there. A node
 keeps the entries that it applied since startup, and those that were in its log at startup, up to a total of
-`FIRST_USE_BYTES`. An id from any other entry is treated as a retry, as in earlier releases.
+`FIRST_USE_BYTES`. An id from any other entry is treated as a retry. A result that is kept for a day records its own
+first use (see `chosen_results`).
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.consensus.capabilities import has_methods
+from raftcluster.consensus.chosen_results import ChosenResults
 from raftcluster.consensus.operations import Operation, Ring, decode_operation, entry_operations, split_ids
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.host import ChosenId
 from raftcluster.internal.machines.machine_parts import rejected
 from raftcluster.machine import StateMachine
 
@@ -51,8 +54,9 @@ class FirstUses:
     Few ids are ever retried, so `keep` only stores a reference, and all other work is deferred until a lookup.
     """
 
-    def __init__(self, ring: Ring) -> None:
+    def __init__(self, ring: Ring, chosen: ChosenResults) -> None:
         self._ring = ring
+        self._chosen = chosen
         self.executed: dict[bytes, Operation] = {}
         """The operations executed in the last entry, by id. The applier fills it."""
         self._with_methods: set[str] = set()
@@ -89,7 +93,7 @@ class FirstUses:
             return False
         if machine not in self._with_methods:
             return True
-        return [*map(_method_of, operation.commands)] == [*map(_method_of, commands)]
+        return [*map(method_of, operation.commands)] == [*map(method_of, commands)]
 
     def refusal(self, ident: bytes, machine: str, command: Value) -> Rejected | None:
         """Return the error for this command if `ident` was first used for another machine or method, else None."""
@@ -108,6 +112,8 @@ class FirstUses:
         )
 
     def _first_use(self, ident: bytes) -> _Use | None:
+        if type(ident) is ChosenId and (kept := self._chosen.get(ident)) is not None:
+            return self._use_of(kept.machine, [kept.method])
         command = self._entries.get(self._ring.index_of(ident))
         return None if command is None else self._uses_in(command).get(ident)
 
@@ -120,10 +126,10 @@ class FirstUses:
         return uses
 
     def _use_of(self, machine: str, command: Value) -> _Use:
-        method = _method_of(command) if machine in self._with_methods else ""
+        method = method_of(command) if machine in self._with_methods else ""
         return _Use(machine[:NAME_CHARACTERS], method[:NAME_CHARACTERS])
 
 
-def _method_of(command: Value) -> str:
+def method_of(command: Value) -> str:
     """Return the method name at the start of a command, or an empty string if the command is malformed."""
     return command[0] if type(command) is list and command and type(command[0]) is str else ""

@@ -24,10 +24,10 @@ from raftcluster.consensus.guard import Guard
 from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.internal import limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing import round_trips
 
-log = get_logger("raftcluster.engine")
+log = get_queued_logger("raftcluster.engine")
 
 CLOCK_CHECK_SECONDS: Final = 1.0
 """Interval at which a leader compares its wall clock with those of its peers."""

@@ -19,7 +19,7 @@ from raftcluster.internal import limits
 from raftcluster.storage.ports import Entry
 
 ADDED = ("evidence", "compare", "digests", "alarms", "planned_stop", "prospect", "position", "log_end")
-"""Optional message types, which the earliest build of 0.1 does not know.
+"""Message types that a peer need not know, so that a release can add one.
 
 A node announces them in the `messages` field of its hello. Each type is sent only to peers that announced it.
 """

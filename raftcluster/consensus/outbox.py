@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from itertools import repeat
+from typing import Protocol
 
 from raftcluster.consensus import operations
 from raftcluster.consensus.operations import ID_BYTES, Operation, Result
@@ -12,6 +13,16 @@ from raftcluster.errors import RaftclusterError
 
 Answer = Callable[[list[Result] | None, RaftclusterError | None], None]
 """Callback that receives either an operation's results, one per command, or an error. The other argument is None."""
+
+
+class SendHold(Protocol):
+    """A reason not to send some operations yet. They time out like operations that find no leader."""
+
+    def applies_to(self, operation: Operation) -> bool:
+        """Return True if the operation must wait."""
+
+    def is_over(self) -> bool:
+        """Return True if the operations may be sent. The hold is not consulted again afterwards."""
 
 
 class Pending:
@@ -43,6 +54,8 @@ class Outbox:
         """Total number of commands in the pending operations."""
         # Ids of the operations to send, in order. Invariant: each of them is in `_pending`.
         self._unsent: OrderedDict[bytes, None] = OrderedDict()
+        # Ids of the pending operations that wait for `release`, in order. None of them is in `_unsent`.
+        self._held: dict[bytes, None] = {}
 
     def __len__(self) -> int:
         """Return the number of pending operations, whether they are sent or not."""
@@ -69,10 +82,10 @@ class Outbox:
         pending.answers.append((ident, on_answer))
         return True
 
-    def add(self, operation: Operation, on_answer: Answer) -> None:
+    def add(self, operation: Operation, on_answer: Answer, *, is_held: bool = False) -> None:
         """Queue `operation` for sending, with `on_answer` as its waiter. None of its ids may already be pending.
 
-        Raises `Rejected` for an operation that cannot be sent.
+        If `is_held`, it is not sent before `release`. Raises `Rejected` for an operation that cannot be sent.
         """
         packed = operations.encode_operation(operation)
         ident = operation.id
@@ -83,7 +96,12 @@ class Outbox:
         self._operation_of.update(zip(ids, repeat(ident)))
         self.bytes += len(packed)
         self.commands += len(operation.commands)
-        self._unsent[ident] = None
+        (self._held if is_held else self._unsent)[ident] = None
+
+    def release(self) -> None:
+        """Queue the held operations for sending."""
+        self._unsent.update(self._held)
+        self._held.clear()
 
     def give_up(self, ident: bytes, on_answer: Answer) -> bool:
         """Remove `on_answer` as a waiter for `ident`, and drop the operation if it has no other waiter.
@@ -119,6 +137,7 @@ class Outbox:
         self.bytes -= len(pending.packed)
         self.commands -= pending.commands
         self._unsent.pop(ident, None)
+        self._held.pop(ident, None)
         return pending
 
     def take(self, room: int, room_bytes: int) -> dict[bytes, Pending]:
@@ -147,7 +166,7 @@ class Outbox:
         If `before` is given, requeue only those that were last sent before that time.
         """
         if before is None:
-            self._unsent = OrderedDict.fromkeys(self._pending)
+            self._unsent = OrderedDict.fromkeys(each for each in self._pending if each not in self._held)
             return
         for ident, pending in self._pending.items():
             if pending.sent_at is not None and pending.sent_at < before:

@@ -5,8 +5,8 @@ starts with an extra command, the *pin*, which specifies what runs in their plac
 
     [".pin", [[position in the operation, schema, substitute], ...]]
 
-Only replicated objects receive pins, and in every release they reject the pin itself as malformed. A node may therefore
-send pins while other members run an earlier release. The substitutes are used once the feature
+Only replicated objects receive pins, and they reject the pin itself as malformed. A node may therefore
+send pins at any time. The substitutes are used once the feature
 `raftcluster.pinned-commands` is enabled.
 
 This module is pure: it uses no clock and does no I/O.

@@ -2,7 +2,7 @@
 
 Once a second, every voter sends the leader its *prospect*: whether it is fit to lead, and its distance to each voter
 that it is linked to. The leader transfers its leadership to a voter that has continuously been a better location for
-`STEADY_SECONDS`. A node of an earlier release sends no prospect, and so is never chosen.
+`STEADY_SECONDS`.
 
 These rules keep the leadership from flapping:
 
@@ -26,9 +26,9 @@ from raftcluster.consensus.leadership import is_clearly_nearer
 from raftcluster.consensus.messages import Prospect
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
-log = get_logger("raftcluster.engine")
+log = get_queued_logger("raftcluster.engine")
 
 CHECK_SECONDS: Final = 1.0
 """Interval at which followers report their fitness to lead, and the leader compares those reports."""

@@ -25,7 +25,7 @@ from raftcluster.consensus import snapshots
 from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.errors import StorageFull
 from raftcluster.internal import limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import malloc
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.storage.ports import TableStore
@@ -34,14 +34,11 @@ from raftcluster.transport.ports import MessageStream
 PAUSE_SECONDS: Final = 0.5
 """How long offers are ignored after a failure, or after finding too little disk space."""
 ASK_AGAIN_SECONDS: Final = 3.0
-"""Interval at which a node that lacks disk space prompts the leader for another snapshot offer.
-
-The prompts are rate-limited because leaders of older releases send their whole log after each offer.
-"""
+"""Interval at which a node that lacks disk space prompts the leader for another snapshot offer."""
 NO_ROOM_SECONDS: Final = 600.0
 """Time after which a snapshot that did not fit is retried, even if no more space is free."""
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 
 class SnapshotFetcher:

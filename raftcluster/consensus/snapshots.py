@@ -7,9 +7,8 @@ spools it to a file, verifies its checksum, and then installs it. The wire forma
     sender -> receiver   {"index", "anchor", "size"}, then the blocks in pieces of bytes, then {"bytes", "sha256"}
     block                length (4 bytes, big endian), msgpack [table, [[key, value], ...]]
 
-`size` is an estimate of the number of bytes that follow. Older versions neither send nor read that field. If the
-sender's store aborts the read, an {"error"} message with the reason replaces the rest of the stream. Older versions
-treat that message as a damaged snapshot, and retry. `snapshot_fetcher` decides when the receiver requests a snapshot,
+`size` is an estimate of the number of bytes that follow. If the sender's store aborts the read, an {"error"} message
+with the reason replaces the rest of the stream. `snapshot_fetcher` decides when the receiver requests a snapshot,
 and `retention` keeps the log entries that follow the snapshot.
 
 A transfer has no time limit as long as it makes progress. The sender may be hostile, so the receiver limits the
@@ -26,17 +25,18 @@ from pathlib import Path
 from typing import BinaryIO
 
 from raftcluster.codec import pack, unpack_rows, unpack_tuples
+from raftcluster.consensus.chosen_results import inspect_row
 from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import FrameError, StorageFull, Unavailable
 from raftcluster.internal import failpoints, limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import malloc
 from raftcluster.storage.ports import Chunk, Row, TableStore
 from raftcluster.transport.ports import MessageStream
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 LENGTH_BYTES = 4
 
@@ -195,7 +195,7 @@ def _read(file: BinaryIO, progress: CopyProgress) -> Iterator[Chunk]:
         table, rows = unpack_chunk(file.read(size))
         if table == Ring.FULL_NAME:
             for key, row in rows:
-                Ring.row(key, row)  # Validate the row: a node whose ring is unreadable could never start again.
+                inspect_row(table, key, row)  # A node whose ring is unreadable could never start again.
         yield table, rows
         progress.advance(file.tell())
 

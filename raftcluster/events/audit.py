@@ -63,8 +63,8 @@ class AuditTrail(ABC):
     an event for each change from `steps_after`, even for one that was made while the node was down. List the kinds of
     these events in the extension's `event_kinds`.
 
-    The methods receive the node as `host`, and read its local tables. They are called under the same rules as the
-    reporting hooks of `Extension`, but may also be called before its `start`.
+    The methods receive the node as `host`, and read its tables with `consistency="local"`. They are called under the
+    same rules as the reporting hooks of `Extension`, but may also be called before its `start`.
     """
 
     name: str

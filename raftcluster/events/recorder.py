@@ -16,9 +16,9 @@ from raftcluster.events.log import EventLog, encode
 from raftcluster.events.system_log import SystemLog
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
-log = get_logger("raftcluster.events")
+log = get_queued_logger("raftcluster.events")
 
 UNWRITTEN_EVENTS: Final = 1_000
 """Maximum number of events buffered while the event file cannot be written.
@@ -34,14 +34,14 @@ class Recorder:
         self,
         file: EventLog,
         node: Mapping[str, Any],
-        outlet: SystemLog | None = None,
+        system_log: SystemLog | None = None,
         *,
         clock: Callable[[], float] = time.time,
         kinds: Iterable[EventKind] = (),
     ) -> None:
         """Create the recorder. `node` is the content of node.json, and `kinds` are the extensions' event kinds."""
         self.file = file
-        self.outlet = outlet or SystemLog()
+        self.system_log = system_log or SystemLog()
         self._origin = {name: str(node[name]) for name in ("cluster_id", "cluster", "node_id")} | {"node": node["name"]}
         self._clock = clock
         self._job = Job(Supervision.current().jobs, f"events are not written to {file.path}")
@@ -91,7 +91,7 @@ class Recorder:
             return replace(event, sequence=self._append(event))
 
     def _emit(self, event: Event) -> Event:
-        self.outlet.send(event)
+        self.system_log.send(event)
         level = logging.WARNING if SEVERITIES[event.kind.severity] <= SEVERITIES["warning"] else logging.INFO
         # Error trackers group records by their template, so the event's name is part of it. Applications' log filters
         # read the name from the first argument, which `%.0s` takes without printing it.

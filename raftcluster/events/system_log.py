@@ -25,11 +25,11 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftcluster.events.catalogue import SEVERITIES, Event, Field
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import caller_identity
 from raftcluster.transport.memory_file import memory_file
 
-log = get_logger("raftcluster.events")
+log = get_queued_logger("raftcluster.events")
 
 JOURNAL: Final = "/run/systemd/journal/socket"
 SYSLOG: Final = "/dev/log"

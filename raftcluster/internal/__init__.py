@@ -3,7 +3,9 @@
     host           the part of a node that the APIs use, and the main interface inside the library
     limits         the limits of the core
     arguments      validation of the public API's arguments
-    former_names   the import paths of earlier releases
+    text_files     decoding of the files that users supply
+    lazy           imports on first use
+    utf8           truncation of text to a size in bytes
     machines/      helpers for state machines
     retries/       request ids and deduplication
     concurrency/   background threads and their supervision

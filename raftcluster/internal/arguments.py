@@ -5,7 +5,6 @@ An argument is converted if its meaning is clear. Otherwise it is rejected with 
 
 from __future__ import annotations
 
-import codecs
 import inspect
 import math
 import re
@@ -219,43 +218,6 @@ def read_limited(file: IO[bytes], most: int, remedy: str, name: str = "") -> byt
     if len(content) > most:
         raise Rejected(f"{name} has more than {most} bytes", subject=name, remedy=remedy)
     return content
-
-
-def to_text(content: bytes) -> str:
-    """Decode a text file, detecting its encoding, normalizing line endings to LF and removing byte order marks.
-
-    UTF-8, UTF-16 and UTF-32 are recognized. A line that is none of these is read as Windows-1252, which includes
-    Latin-1.
-    """
-    if wide := wide_encoding(content):
-        content = content.decode(wide, "replace").encode()
-    content = content.replace(codecs.BOM_UTF8, b"")
-    for line_end in (b"\r\r\n", b"\r\n", b"\r"):  # A regex would take 200 bytes of memory per match.
-        content = content.replace(line_end, b"\n")
-    content = content.removesuffix(b"\x1a")  # The DOS end-of-file marker.
-    try:
-        return content.decode()
-    except UnicodeDecodeError:
-        return "\n".join(map(_decode_line, content.split(b"\n")))
-
-
-def wide_encoding(content: bytes) -> str | None:
-    """Return the content's encoding if it is UTF-32 or UTF-16, and None otherwise.
-
-    The encoding is detected by a byte order mark, or by the start of the content being mostly ASCII in that encoding.
-    """
-    for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be"):
-        head = content[:256].decode(encoding, "replace")
-        if head.startswith("\ufeff") or 2 * sum("\t" <= char <= "~" for char in head) > len(head):
-            return encoding
-    return None
-
-
-def _decode_line(line: bytes) -> str:
-    try:
-        return line.decode()
-    except UnicodeDecodeError:
-        return line.decode("cp1252", "replace")
 
 
 def check_deadline(deadline: object) -> None:

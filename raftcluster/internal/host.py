@@ -229,11 +229,25 @@ def submit_many(
         callback([], {})
 
 
+class ChosenId(bytes):
+    """A request id that a caller chose, with `once` or `id=`, or that is derived from one.
+
+    The cluster keeps the result under such an id for a day. An id that the library draws for itself is plain `bytes`.
+    """
+
+    __slots__ = ()
+
+
+def derived_id(source: bytes, digest: bytes) -> bytes:
+    """Return `digest` as a request id that counts as chosen if `source` does."""
+    return ChosenId(digest) if type(source) is ChosenId else digest
+
+
 def check_ids(ids: Sequence[bytes | None] | None, count: int) -> None:
     """Raise `Rejected` unless `ids` is None, or has a request id or None for each of `count` commands."""
     if ids is not None and not (
         len(ids) == count
-        and {*map(type, ids)} <= {bytes, type(None)}
+        and {*map(type, ids)} <= {bytes, ChosenId, type(None)}
         and {*map(len, filter(None, ids))} <= {ID_BYTES}
         and (all(ids) or b"" not in ids)
     ):

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async
@@ -19,6 +20,13 @@ from raftcluster.machine import ReadTables
 
 LEASE_SECONDS: Final = 15.0
 """Default TTL of a lease, long enough to survive a few missed renewals and a leader change."""
+
+
+class LeasesInternals(NamedTuple):
+    """The private members of `Leases` that its node or worker uses."""
+
+    close: Callable[[], None]
+    lines: Lines
 
 
 @plain_arguments()
@@ -45,9 +53,9 @@ class Leases:
         self._host = host
         self._followers = Followers()
         self._acquired: set[tuple[str, object]] = set()
-        self.lines = lines or Lines()  # A worker passes its own, which its connection notifies of changes.
+        self._lines = lines or Lines()  # A worker passes its own, which its connection notifies of changes.
         host.on_apply(NAME, self._followers.signal)
-        host.on_apply(NAME, self.lines.signal)
+        host.on_apply(NAME, self._lines.signal)
 
     def __call__(
         self,
@@ -57,7 +65,7 @@ class Leases:
         at_least: float = 0.0,
         wait: float = 0.0,
         on_lost: OnLost | None = None,
-        strict: bool = False,
+        strict: bool = True,
     ) -> Lease:
         """Return a lease that is not yet acquired. Use it in a `with` statement, or call its `acquire`.
 
@@ -76,8 +84,8 @@ class Leases:
                 respond.
             on_lost: Called with the reason if the lease is lost while held. This happens no later than 0.9 of the TTL
                 after the last renewal, and therefore before another holder can acquire it.
-            strict: If true, a `with` block whose lease was lost raises `LeaseLost` on exit, unless it is already
-                raising another exception. Otherwise the block exits normally, and a warning is logged.
+            strict: A `with` block whose lease was lost raises `LeaseLost` on exit, unless it is already raising
+                another exception. Pass False if the job may overlap with that of another holder.
 
         Raises:
             Rejected: The name or a duration is invalid, or `on_lost` is a coroutine function.
@@ -90,12 +98,20 @@ class Leases:
         check_name(name)
         check_not_async("on_lost", on_lost)
         check_times(milliseconds(seconds), milliseconds(at_least))
-        lease = Lease(
-            self._host, name, seconds, at_least, wait, on_lost, lines=self.lines, strict=strict, acquired=self._acquired
+        return Lease(
+            self._host,
+            name,
+            seconds,
+            at_least,
+            wait,
+            on_lost,
+            lines=self._lines,
+            strict=strict,
+            acquired=self._acquired,
+            followers=self._followers,
         )
-        return self._followers.add(lease)
 
-    def list(self, *, consistency: Consistency = "local") -> list[Tenure]:
+    def list(self, *, consistency: Consistency = "linearizable") -> list[Tenure]:
         """Return the leases that are currently held, sorted by name.
 
         The list includes released and expired leases whose `at_least` has not elapsed yet.
@@ -113,13 +129,17 @@ class Leases:
 
     alist = twin(list)  # noqa: A003
 
-    def close(self) -> None:
+    def _close(self) -> None:
         """End all of this node's leases, abort all waits for one, and notify the holders.
 
         Called by `Node.close`. Idempotent.
         """
-        self.lines.close()
+        self._lines.close()
         self._followers.close()
+
+    @property
+    def _internals(self) -> LeasesInternals:
+        return LeasesInternals(self._close, self._lines)
 
 
 def _read_page(tables: ReadTables, now: int, after: str) -> tuple[list[Tenure], int]:

@@ -24,7 +24,6 @@ import asyncio
 import contextlib
 import math
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
@@ -38,16 +37,19 @@ from raftcluster.internal.concurrency.supervision import join_thread
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.plain_arguments import plain_arguments, refuse_timedelta
-from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.internal.retries.request_ids import current_caller, exempt_from_once, request_id
+from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.retries.request_ids import exempt_from_once, request_id
+from raftcluster.internal.retries.turns import current_caller
 from raftcluster.internal.system import forks
+from raftcluster.internal.timing.boot_clock import boot_seconds
+from raftcluster.internal.waiting.aio import Followers
 from raftcluster.internal.waiting.completions import Submit, complete
 from raftcluster.internal.waiting.flags import Flag
 from raftcluster.internal.waiting.lines import Lines, Outlook
 from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost, read_lease
 from raftcluster.machine import ReadTables
 
-log = get_logger("raftcluster.lease")
+log = get_queued_logger("raftcluster.lease")
 
 LONGEST_WAIT: Final = 0.5  # the clock behind `Event.wait` stops while the machine is suspended
 RETRY_SECONDS: Final = 0.1
@@ -57,11 +59,6 @@ OnLost = Callable[[str], None]
 
 It runs on the renewal thread or, if the node or worker is being closed, on the thread that closes it.
 """
-
-
-def boot_seconds() -> float:
-    """Return the time of CLOCK_BOOTTIME, in seconds."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 @plain_arguments()
@@ -88,8 +85,9 @@ class Lease:
         clock: Callable[[], float] = boot_seconds,
         lines: Lines | None = None,
         *,
-        strict: bool = False,
+        strict: bool = True,
         acquired: set[tuple[str, object]] | None = None,
+        followers: Followers | None = None,
     ) -> None:
         self._host = host
         self._lines = lines or Lines(is_signalled=False)
@@ -122,6 +120,8 @@ class Lease:
         self._is_inherited = False
         self._reset()
         forks.on_fork(self, Lease._on_fork)
+        if followers is not None:
+            followers.add_with(self, Lease._signal, Lease._close)
 
     def _reset(self) -> None:
         """Set up the state of a lease that is not held, and that no thread is using."""
@@ -297,13 +297,13 @@ class Lease:
 
     # ---- the node's side
 
-    def signal(self) -> None:
+    def _signal(self) -> None:
         """Record that the lease table has changed. The node calls this on its tick thread."""
         if not self._lost.is_set():
             self._table_changed = True
             self._wake.set()
 
-    def close(self) -> None:
+    def _close(self) -> None:
         """End the lease and notify its holder. The node calls this when it closes. Idempotent.
 
         The lease is not released, because the job may still be running.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
@@ -20,7 +21,9 @@ CALLS: Final = CallTable({each.code: each for each in (LeaseHeld, LeaseLost)})
 class RemoteLeases(ApiPart):
     """`Node.lease` for administrators, who hold no leases."""
 
-    list, alist = CALLS.call("lease.list", Leases.list, returns=Returns[builtins.list[TenureDict]], right="read")
+    list, alist = CALLS.call(
+        "lease.list", Leases.list, returns=Returns[builtins.list[TenureDict]], right="read", sends_consistency=True
+    )
 
 
 class WorkerLeaseHost:
@@ -31,8 +34,8 @@ class WorkerLeaseHost:
         self.propose = worker.propose
         self.apropose = worker.apropose
         self.submit = worker.submit
-        self.query = worker.query
-        self.aquery = worker.aquery
+        self.query: Callable[..., Any] = partial(worker.query, consistency="local")  # The default of a `Host`.
+        self.aquery: Callable[..., Any] = partial(worker.aquery, consistency="local")
 
     def detach(self) -> None:
         """Reject all further calls. Used in a forked child.

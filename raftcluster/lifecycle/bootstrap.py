@@ -18,6 +18,7 @@ from raftcluster.hosts.remote.facts import realm_of
 from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.arguments import is_address, plain_name, to_address
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
@@ -46,7 +47,6 @@ def init(
     node: str,
     listen: Address | str,
     advertise: Address | str | None = None,
-    lab: bool = False,
     mail: bool = True,
     two_hosts: bool = False,
     product: str = PRODUCT,
@@ -67,7 +67,6 @@ def init(
         listen: The address on which the node listens for other members, as `(host, port)` or `"host:port"`.
         advertise: The address at which the other members reach the node. Defaults to `listen` or, if that is a wildcard
             address, to the node's name with the same port.
-        lab: Accepted for compatibility. It is stored with the cluster, and turns on the greylist setting `lab`.
         mail: If false, the cluster has none of the mail features. This cannot be changed later, and joining nodes learn
             it from the cluster.
         two_hosts: If true, the cluster is meant to have two voters. Its greylist then starts with the setting
@@ -93,6 +92,7 @@ def init(
     """
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
+    check_volume(path, listen)
     before = firewall_record(listen, firewall, progress)
     cluster_id = creation.init(
         path,
@@ -101,7 +101,6 @@ def init(
         advertise,
         product,
         cluster=cluster,
-        lab=lab,
         mail=mail,
         two_hosts=two_hosts,
         firewall=before,
@@ -165,14 +164,15 @@ def join(
     Raises:
         Rejected: An argument is invalid, or the cluster does not admit the node. For example, the token has expired or
             belongs to another cluster, or the applications or the clocks differ.
-        Unavailable: The member does not answer, or cannot admit a node right now. A retry may succeed. If the
-            cluster may have admitted the node, the error is also an `OutcomeUnknown`.
+        Unavailable: The member does not answer, or cannot admit a node right now. A retry may succeed.
+        OutcomeUnknown: The cluster may have admitted the node, but its answer was lost. Repeat the call to finish.
         LinkRefused: The member refused the connection.
         StorageRefusal, MissingPrivilege, Refusal: The directory or the firewall cannot be used, as for `init`.
     """
     offer = make_offer(load_mail, machines, extensions, features)
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
+    check_volume(path, listen)
     return joining.join(
         path,
         to_address(address, "address"),
@@ -271,6 +271,7 @@ def request_certificate(
     offer = make_offer(load_mail, machines, extensions, features)(mail)
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
+    check_volume(path, listen)
     return joining.write_request(
         path,
         file,
@@ -330,6 +331,24 @@ def own_addresses(node: str, listen: Address | str, advertise: Address | str | N
     else:
         reached = (node, listen[1]) if is_wildcard(listen[0]) else listen
     return listening_for(listen, reached[0]), reached
+
+
+def check_volume(path: str | os.PathLike[str], listen: Address) -> None:
+    """Raise `StorageRefusal` if a new node that other hosts can reach would be on a file system that loses its data.
+
+    A node on loopback is a trial, and so is one on a volatile overlay, which `preflight` also accepts. Those get the
+    alarm `volume` instead, and so does a node that exists already.
+    """
+    root = Path(path).absolute()
+    if is_loopback(listen[0]) or volumes.is_temporary(root) or os.path.exists(root / "node.json"):
+        return
+    filesystem, _ = volumes.filesystem_of(next(filter(os.path.exists, (root, *root.parents))))
+    if storage := volumes.unfit_storage(filesystem, options=()):
+        raise StorageRefusal(
+            f"{root} is on {storage}, so a node there could lose changes that it has acknowledged",
+            subject=str(root),
+            remedy="choose a directory on a local disk, in a container a persistent volume, or for a trial one in /tmp",
+        )
 
 
 def firewall_record(listen: Address, firewall: bool, progress: Callable[[str], None]) -> Mapping[str, Any] | None:

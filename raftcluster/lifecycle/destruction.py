@@ -29,12 +29,13 @@ from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
 from raftcluster.internal.system.launcher import this_host_command
-from raftcluster.internal.system.volumes import SYSTEM_NAMES
+from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.api import administer, facts_of, read
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
@@ -44,15 +45,14 @@ from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone
-from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.membership.trust.manifests import is_endorsed, majority
-from raftcluster.storage.directory import DataDirectory, archive, refusals, replace_file
+from raftcluster.storage.directory import DESTROYED, DataDirectory, archive, node_names, refusals, replace_file
 from raftcluster.transport.handshake import JOIN
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
-log = get_logger("raftcluster.cluster")
+log = get_queued_logger("raftcluster.cluster")
 
 _PLAN_REQUESTS: Final[Mapping[bool, dict[str, Value]]] = {
     False: {"plan": True},
@@ -83,7 +83,7 @@ class ClusterDestruction:
         self,
         host: Host,
         directory: DataDirectory,
-        open_stream: Callable[[str, str], Stream],
+        open_stream: Callable[[str, str], TlsStream],
         recorder: Recorder,
         quorum: Callable[[], Quorum],
         on_destroyed: Callable[[], None],
@@ -114,8 +114,8 @@ class ClusterDestruction:
             The id of the event that every node records before it removes data. Calling again returns the same id.
 
         Raises:
-            Rejected: The cluster has a different name, or there are other members and `every_node` is not set. Also
-                raised if too few of the members that must sign the tombstone are up (code `endorsement-needed`).
+            Rejected: The cluster has a different name, or there are other members and `every_node` is not set.
+            TryAgain: Too few of the members that must sign the tombstone are up (code `endorsement-needed`).
         """
         view = read(self._host)
         if view.destruction is not None and confirm == facts_of(view).name:
@@ -158,7 +158,7 @@ class ClusterDestruction:
         self._check_not_working(node)
         if dry_run:
             return ""
-        with queued_logging(), self._marking:
+        with self._marking:
             if marked := cleanup.find_marker(self._directory.path):
                 return marked.event_id
             event_id = mark_this_host(self._directory, node, self._recorder, confirm, keep_software, reason, author)
@@ -202,12 +202,7 @@ class ClusterDestruction:
         return is_endorsed(view.chain_voters(), {*self._quorum().up, *signed})
 
     def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
-        """Return each node's teardown plan, without changing anything.
-
-        Each plan has the keys "node", "node_id", "reached" and "steps", with the steps in order.
-
-        Like `destroy`, raises `Rejected` if too few members are up to sign the tombstone.
-        """
+        """Implement `Teardown.plan`."""
         self._check_signers()
         members = sorted(read(self._host).live().values(), key=lambda each: each.name)
         # Each member that is down may cost a timeout, and the operator's prompt waits for the plan.
@@ -243,7 +238,7 @@ class ClusterDestruction:
     def steps(self, keep_software: bool = False) -> list[str]:
         """Return this node's teardown plan as a list of human-readable steps."""
         directory = self._directory
-        system = self._recorder.outlet.system()
+        system = self._recorder.system_log.system()
         return [
             f"record the event cluster-destroyed in {directory.events}" + (f" and {system}" if system else ""),
             f"keep the tombstone and the events in {archive(directory.path)}",
@@ -253,12 +248,7 @@ class ClusterDestruction:
         ]
 
     def progress(self) -> dict[str, Value]:
-        """Return the progress of the destruction as a dict.
-
-        Before the decision, the only key is "event_id", and its value is None. "signed", "recorded" and "missing" list
-        member names, and "needed" is the number of signatures that the tombstone needs. "tombstone" is the path that
-        the tombstone will have. "notes" describe what stays on this host, and what its operator has to do.
-        """
+        """Implement `Teardown.progress`."""
         view = read(self._host)
         facts = facts_of(view)
         decided = view.destruction
@@ -278,7 +268,7 @@ class ClusterDestruction:
             "notes": [*self._notes()],
         }
 
-    def answer(self, stream: Stream, request: Mapping[str, Value]) -> Value:
+    def answer(self, stream: TlsStream, request: Mapping[str, Value]) -> Value:
         """Return the answer to an unauthenticated client that asks for a tombstone.
 
         Raises `Rejected` for other requests.
@@ -305,13 +295,17 @@ def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> l
         before = DataDirectory.look(path).read_before()
     else:
         return steps
-    entries = [each for each in sorted(path.iterdir()) if each != archive(path) and each.name not in SYSTEM_NAMES]
+    removed = node_names(path) | (own_names(path) & {cleanup.MARKER})
+    if kept := sorted(own_names(path) - removed - {DESTROYED}):
+        last = f"keep {path}, with what is not the node's: {', '.join(kept)}"
+    elif before.get("existed"):
+        last = f"leave {path} as it was: empty"
+    else:
+        last = f"remove {' and '.join([str(path), *before.get('made', [])])}"
     return [
         *steps,
-        *(f"remove {each} ({_size(each)})" for each in entries),
-        f"leave {path} as it was: empty"
-        if before.get("existed")
-        else f"remove {' and '.join([str(path), *before.get('made', [])])}",
+        *(f"remove {path / name} ({_size(path / name)})" for name in sorted(removed)),
+        last,
         *installed_software.steps(installed_software.here(), path, keep_software),
     ]
 
@@ -356,7 +350,7 @@ def start_teardown(work: Callable[[], None]) -> None:
         raise Unavailable(text, subject="thread", remedy="allow this process more threads") from error
 
 
-def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
+def finish(path: str | os.PathLike[str], *, system_log: SystemLog | None = None, nft: Nft | None = None) -> None:
     """Complete the teardown of a node whose directory is marked as destroyed.
 
     This removes the node's firewall table, its membership mark (see `forming.mark`) and its data. The directory is
@@ -369,7 +363,7 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
     """
     with _locked_marker(Path(path)) as marked:
         if marked:
-            _finish_locked(path, marked, outlet, nft)
+            _finish_locked(path, marked, system_log, nft)
 
 
 def cancel_uninstall(path: Path) -> None:
@@ -393,14 +387,14 @@ def _locked_marker(path: Path) -> Iterator[cleanup.TeardownMarker | None]:
 
 
 def _finish_locked(
-    path: str | os.PathLike[str], marked: cleanup.TeardownMarker, outlet: SystemLog | None, nft: Nft | None
+    path: str | os.PathLike[str], marked: cleanup.TeardownMarker, system_log: SystemLog | None, nft: Nft | None
 ) -> None:
     if marked.software and cleanup.is_wiped(path):
         return
     node = dict(marked.node)
     root = Path(path)
     kept = Archive(archive(root))
-    recorder = Recorder(EventLog(kept.events(node["cluster_id"])), node, outlet)
+    recorder = Recorder(EventLog(kept.events(node["cluster_id"])), node, system_log)
     try:
         with refusals(root):
             kept.copy_events(node["cluster_id"], root)
@@ -435,10 +429,10 @@ def _finish_locked(
         recorder.close()
 
 
-def refuse_destroyed(path: str | os.PathLike[str], outlet: SystemLog | None, nft: Nft | None) -> None:
+def refuse_destroyed(path: str | os.PathLike[str], system_log: SystemLog | None, nft: Nft | None) -> None:
     """If the directory is marked as destroyed, `finish` its teardown and raise `Refusal`."""
     if cleanup.is_marked(path):
-        finish(path, outlet=outlet, nft=nft)
+        finish(path, system_log=system_log, nft=nft)
         raise Refusal(
             f"the node in {path} was destroyed; what was left of it has been removed",
             subject=str(path),
@@ -481,7 +475,7 @@ def bury(
                 keystore = Keystore(directory, node["cluster_id"], node["node_id"])
                 prefix = installed_software.prefix_for(path)
                 destruction_recorder = DestructionRecorder(
-                    directory, keystore, node["node_id"], recorder, recorder.outlet.sync, prefix
+                    directory, keystore, node["node_id"], recorder, recorder.system_log.sync, prefix
                 )
                 try:
                     statement = destruction_recorder.accept(tombstone, "a file")
@@ -491,13 +485,15 @@ def bury(
                     raise Refusal(
                         f"{path}: {error}", subject=str(path), remedy="repair the disk, then try again"
                     ) from error
-    finish_stopped(path, outlet=outlet, nft=nft)
+    finish_stopped(path, system_log=outlet, nft=nft)
     return event_id
 
 
-def finish_stopped(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
+def finish_stopped(
+    path: str | os.PathLike[str], *, system_log: SystemLog | None = None, nft: Nft | None = None
+) -> None:
     """Like `finish`, but if run as root, also remove the software, as the supervisor of a running node would."""
-    finish(path, outlet=outlet, nft=nft)
+    finish(path, system_log=system_log, nft=nft)
     # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.
     if os.geteuid() == 0 and cleanup.is_marked(path) and (prefix := installed_software.prefix_for(path)):
         installed_software.remove(prefix)

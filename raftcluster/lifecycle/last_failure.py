@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.reporting.exception_texts import text_of
+from raftcluster.internal.system.directory_owner import would_lock_out_owner
 from raftcluster.internal.system.launcher import lock_holder
 from raftcluster.storage.directory import DataDirectory, check_version, read_object, replace_file
 from raftcluster.storage.disk import CorruptData
@@ -45,6 +46,8 @@ def note_failure(path: Path, error: Exception) -> None:
     A failure to write the file is ignored, because `status` detects an unwritable disk on its own.
     """
     if lock_holder(path) not in (None, os.getpid()):  # The error comes from a second process, not from the node.
+        return
+    if would_lock_out_owner(path):
         return
     if isinstance(error, RaftclusterError):
         message = error.message

@@ -90,6 +90,28 @@ def check(
     return MachineRecord(running, sorted({*migrating, *unfinished}), position, former)
 
 
+def refuse_unmigrated(
+    directory: DataDirectory, machines: MachineSet, store: LmdbTableStore, record: MachineRecord
+) -> None:
+    """Raise `DataVersion` if `record`, the result of `check`, raises a schema of the application without a migration.
+
+    Call this for a node that has other members. They may have applied commands with the old version that this node
+    would apply with the new one. A `GatedMachine` is exempt, because it chooses its rules by the log position.
+    """
+    if record.former is None or record == read(directory):  # The directory has been used with these schemas.
+        return
+    held = schemas_after(record.former.schemas, checkpoint_features(store))
+    for name in machines.embedded:
+        before, now = held.get(name, 0), record.schemas.get(name, 0)
+        if 0 < before < now:
+            raise DataVersion(
+                f"{directory.path} was run with schema {before} of the state machine {name!a:.80}, "
+                f"but this program has schema {now}, and no Migration that leads there",
+                subject=name,
+                remedy="list both versions in machines=[...] as Migration(old=..., new=...)",
+            )
+
+
 def write(directory: DataDirectory, record: MachineRecord) -> None:
     """Store `record` durably. Call this before anything is applied.
 

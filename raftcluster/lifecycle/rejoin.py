@@ -31,6 +31,7 @@ from typing import Any, Final
 from raftcluster.errors import (
     OutcomeUnknown,
     RaftclusterError,
+    Refusal,
     Rejected,
     StorageFailed,
     StorageFull,
@@ -40,10 +41,10 @@ from raftcluster.errors import (
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
+from raftcluster.internal.error_classes import REFUSALS, try_again
 from raftcluster.internal.reporting.steps import Step
-from raftcluster.internal.system.directory_owner import as_owner, hand_over
+from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, as_owner, hand_over
 from raftcluster.internal.system.file_status import exists, is_symlink
-from raftcluster.internal.system.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.bootstrap import make_offer
 from raftcluster.lifecycle.examination import Part, examine
@@ -52,23 +53,23 @@ from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_exte
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.join import FormerMember, join
-from raftcluster.membership.joining.join_protocol import JoinInterrupted
 from raftcluster.membership.joining.node_record import JOINED_WITH, REJOINED, has_mail
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.confirmation import confirm_join, invitation_remedy, is_confirmed_member
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.records import rejected
-from raftcluster.membership.temporary import classified, try_again
+from raftcluster.membership.temporary import classified
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import (
     BEFORE,
-    DESTROYED,
     EVENTS,
+    EXTENSION_FOLDERS,
     VERSION,
     DataDirectory,
     check_node,
     has_run,
+    node_names,
     read_file,
     read_object,
     sync_directory,
@@ -78,10 +79,12 @@ from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 
-_HOST_ENTRIES: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "web", *SYSTEM_NAMES])
+_HOST_ENTRIES: Final = frozenset(
+    ["VERSION", "LOCK", BEFORE, EXTENSION_FOLDERS, FORMER, RAN_AS_ROOT, REJOIN, "local", "web"]
+)
 """Entries of the data directory that a rejoin leaves in place, because they belong to the host and not to the member.
 
-The event log and the extensions' folders also stay.
+The event log, the archive, the extensions' folders and an operator's files also stay.
 """
 
 _FORMER_ID: Final = "former_id"
@@ -97,7 +100,7 @@ _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; the
 _TOO_FEW_MEMBERS: Final = ("no-quorum", "endorsement-needed")
 """Refusal codes meaning that too few members are running."""
 _REMEDIES: Final = {
-    **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked", "older-version"), _REPLACE),
+    **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked"), _REPLACE),
     **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), invitation_remedy("{0}")),
     "no-quorum": _RECOVER,
     "token-name": "if {0} was renamed, give its current name with --node",
@@ -153,10 +156,11 @@ def rejoin(
         `former_id` are the member's new and old ids, and `former_data` is the folder that holds the old data.
 
     Raises:
-        Rejected: The cluster has no quorum (code `no-quorum`), the member was removed (`removed`), its key is outdated
-            (`pin`), or the members run a version that does not support rejoining (`older-version`). The reasons listed
-            for `join` also apply.
+        Rejected: The member was removed (code `removed`), or its key is outdated (`pin`). The reasons listed for `join`
+            also apply.
+        TryAgain: The cluster has no quorum (code `no-quorum`).
         Unavailable: No member answered.
+        OutcomeUnknown: The request was sent, but its answer was lost. Repeat the call to finish.
         StorageRefusal: The node is running, or a folder that must be set aside is a mount point or a symlink.
         MissingPrivilege: The node has a firewall table, but this user may not use nft.
     """
@@ -268,7 +272,7 @@ def _join(
             raise failure
         try:
             ask(stage / "new", addresses.pop(0), token, former=former)
-        except (Rejected, Unavailable, OutcomeUnknown) as error:
+        except (Rejected, Refusal, Unavailable, OutcomeUnknown) as error:
             errors.append(error)
     new = DataDirectory.look(stage / "new")
     new.update_node(**{REJOINED: True, _FORMER_ID: old["node_id"]})
@@ -337,19 +341,19 @@ def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: 
 def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:
     """Return the error to report for a failed rejoin.
 
-    If any member refused, use the most informative refusal. `no-quorum` and `older-version` rank last, since they may
+    If any member refused, use the most informative refusal. `no-quorum` ranks last, since it may
     apply only to the member that answered. If no member refused, combine all the errors into one.
     """
-    refusals = [each for each in errors if isinstance(each, Rejected)]
+    refusals = [each for each in errors if isinstance(each, REFUSALS)]
     if not refusals:
         why = "; ".join(each.message for each in errors) or "it knows no other member"
         remedy = _RECOVER if is_untouched else f"run it again; if no member answers, {_RECOVER}"
         if errors:
             remedy += ". If they are running, check the network path to them"
             remedy += f". If {name} was removed, firewalls keep it out; {invitation_remedy(name)}"
-        kind = JoinInterrupted if any(isinstance(each, OutcomeUnknown) for each in errors) else Unavailable
+        kind = OutcomeUnknown if any(isinstance(each, OutcomeUnknown) for each in errors) else Unavailable
         return kind(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
-    error = min(refusals, key=lambda each: (each.code == "older-version", each.code == "no-quorum"))
+    error = min(refusals, key=lambda each: each.code == "no-quorum")
     if error.code in _REMEDIES:
         return classified(rejected(error.code, error.message, subject=name, remedy=_REMEDIES[error.code].format(name)))
     reason = error.reason if isinstance(error, Refused) else error.code
@@ -418,7 +422,7 @@ def _staging_folder(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
 
 def _member_data(folder: Path, staying: Collection[str]) -> list[Path]:
     """Return the entries in `folder` that belong to the member. `staying` lists the extensions' folders."""
-    names = {each.name for each in folder.iterdir()}.difference(_HOST_ENTRIES, staying)
+    names = node_names(folder).difference(_HOST_ENTRIES, staying)
     return sorted(folder / name for name in names if not name.startswith(EVENTS))
 
 

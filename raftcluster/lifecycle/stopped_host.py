@@ -18,6 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from raftcluster.calls.known_node import OutdatedNode
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed
 from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
@@ -61,6 +62,8 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
     launcher = Launcher.find(path, platform.node())
     if isinstance(error, MissingPrivilege):
         return _step_for_error("not-permitted", error, launcher.me)
+    if isinstance(error, OutdatedNode):
+        return _step_for_error("outdated", error, launcher.me)
     if is_silent:
         return _hanging(path, error, launcher)
     try:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from raftcluster.errors import InProgress, MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.events.log import read_events
+from raftcluster.internal.error_classes import recast
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
@@ -53,7 +54,7 @@ def follow(
     while time.monotonic() - began < TEARDOWN_SECONDS:
         try:
             report = read_progress()
-        except (NotRunning, OutcomeUnknown, Unavailable, MissingPrivilege) as error:
+        except (OutcomeUnknown, Unavailable, MissingPrivilege) as error:
             # A node that is tearing itself down writes the marker before it stops.
             if not exists(socket) and (exists(directory / MARKER) or not exists(directory / "node.json")):
                 return last
@@ -100,9 +101,8 @@ def wait_until_removed(directory: Path) -> bool:
         elif time.monotonic() > software_end:
             return False
     if exists(marker):
-        raise Rejected(
-            f"{directory} is not removed yet", subject=str(directory), remedy=f"run {this_host_command(directory)}"
-        )
+        remedy = f"run {this_host_command(directory)}"
+        raise recast(Rejected(f"{directory} is not removed yet", subject=str(directory), remedy=remedy), InProgress)
     return True
 
 

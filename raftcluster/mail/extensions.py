@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 
 from raftcluster.extension import Extension
+from raftcluster.internal.private import internals
 from raftcluster.mail.desk.extension import DeskExtension
 from raftcluster.mail.files.extension import FilesExtension
 from raftcluster.mail.greylist.extension import GreylistExtension
@@ -31,7 +32,7 @@ class MailExtensions:
         They can all be omitted when working on the directory of a stopped node.
         """
         self.maillog = MailLogExtension()
-        self.greylist = GreylistExtension(nameservers, lambda: self.maillog.maillog)
+        self.greylist = GreylistExtension(nameservers, lambda: internals(self.maillog.maillog))
         self.policy = PolicyExtension(self.greylist)
         self.report = ReportExtension(self.maillog)
         self.quarantine = QuarantineExtension(holding, self.maillog)

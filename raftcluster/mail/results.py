@@ -271,7 +271,7 @@ class ExplanationDict(TypedDict):
     text: str
     seconds_left: int
     reply: str
-    """The reply that a deferred client gets. Empty if the mail passes, and absent on nodes older than 0.4."""
+    """The reply that a deferred client gets. Empty if the mail passes."""
     passes_at_ms: int
     key: str
     network: str

@@ -8,7 +8,7 @@ from functools import partial
 from heapq import merge
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 from uuid import UUID
 
 from raftcluster.codec import Value, plain_copy
@@ -20,24 +20,24 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid, to_count
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Errors, Host
 from raftcluster.internal.machines.scoped_tables import run_scoped
 from raftcluster.internal.plain_arguments import plain_arguments
+from raftcluster.internal.private import internals
 from raftcluster.internal.retries.commitment import committed
-from raftcluster.internal.retries.request_ids import draws_one_id, from_uuid, request_id
+from raftcluster.internal.retries.request_ids import chosen_id, draws_one_id, request_id
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.internal.waiting.leaders import LeaderCallback, Leaders
+from raftcluster.internal.waiting.leaders import LeaderCallback, Leaders, LeaderThread
 from raftcluster.leases.api import Leases
 from raftcluster.lifecycle.backup import online
 from raftcluster.lifecycle.backup.file import Summary, save_and_verify
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
-from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.joining.node_record import has_mail
-from raftcluster.membership.temporary import try_again
 from raftcluster.node.arbiter import ARBITER
 from raftcluster.node.auditor import Auditor
 from raftcluster.node.extensions import Extensions
@@ -49,6 +49,7 @@ from raftcluster.node.readiness import Readiness
 from raftcluster.node.replication import Replication
 from raftcluster.node.status import StatusReader
 from raftcluster.node.storage import NodeStorage
+from raftcluster.node.teardown import Teardown
 from raftcluster.notifications.api import Notifications
 from raftcluster.objects.api import Objects
 from raftcluster.status import ClusterOverview, NodeStatus
@@ -64,16 +65,12 @@ T = TypeVar("T")
 class CoreNodeApi(Closing):
     """The API of a running node. The subclass `CoreNode` builds the components that are declared here."""
 
-    facts: dict[str, Any]
-    """The content of node.json: the node's identity, its listen address, and its cluster."""
     config: Config
     """Reads and changes the cluster's configuration."""
     lease: Leases
     """Grants leases, each of which has one holder in the cluster at a time."""
     notifications: Notifications
     """Publishes, lists and acknowledges notifications."""
-    objects: Objects
-    """Provides access to the replicated objects."""
     leaders: Leaders
     """Notifies watchers of the current leader. Usually used through `on_leader`."""
     members: Members
@@ -84,27 +81,30 @@ class CoreNodeApi(Closing):
     """Shows and renews the cluster's certificates."""
     backups: ScheduledBackups
     """Writes scheduled backups."""
-    mesh: Mesh
-    """This node's links to the other members."""
-
-    if TYPE_CHECKING:  # These are for the library's own use. As real annotations, they would look like public API.
-        directory: DataDirectory
-        extensions: Extensions
-        own_vote: OwnVote
-        supervision: Supervision
-        teardown: ClusterDestruction
+    teardown: Teardown
+    """Shows what `destroy` would remove, and how far it has come."""
 
     _audit_trails: list[AuditTrail]
     _auditor: Auditor
+    _directory: DataDirectory
+    _extensions: Extensions
+    _facts: dict[str, Any]
+    """The content of node.json: the node's identity, its listen address, and its cluster."""
+    _has_app: bool
+    """Whether commands that work on the data directory need the --app option."""
     _leader_view: LeaderView
     _machines: MachineSet
     _membership: NodeMembership
+    _mesh: Mesh
+    _objects: Objects
     _overview: Overview
+    _own_vote: OwnVote
     _readiness: Readiness
     _replication: Replication
     _runtime: Runtime
     _status_reader: StatusReader
     _storage: NodeStorage
+    _supervision: Supervision
     _verifier: Verifier
 
     def wait_ready(self, seconds: float) -> None:
@@ -132,34 +132,34 @@ class CoreNodeApi(Closing):
         Returns:
             True if the other voter has confirmed that it can decide without this node.
         """
-        return self.own_vote.give_up()
+        return self._own_vote.give_up()
 
     agive_up_vote = twin(give_up_vote)
 
     @property
     def id(self) -> str:
         """The node's id, a UUID. It stays the same across restarts, but a node that rejoins receives a new one."""
-        return str(self.facts["node_id"])
+        return str(self._facts["node_id"])
 
     @property
     def name(self) -> str:
         """The node's name, by which people and commands refer to it."""
-        return str(self.facts["name"])
+        return str(self._facts["name"])
 
     @property
     def cluster_id(self) -> str:
         """The id of the node's cluster, as returned by `init`."""
-        return str(self.facts["cluster_id"])
+        return str(self._facts["cluster_id"])
 
     @property
     def is_arbiter(self) -> bool:
         """True if this node is an arbiter: it stores everything and votes, but hands off leadership."""
-        return bool(self.facts.get(ARBITER))
+        return bool(self._facts.get(ARBITER))
 
     @property
     def has_mail(self) -> bool:
         """False if the cluster was created without mail, in which case its nodes have none of the mail features."""
-        return has_mail(self.facts)
+        return has_mail(self._facts)
 
     @property
     def failure(self) -> RaftclusterError | None:
@@ -191,7 +191,7 @@ class CoreNodeApi(Closing):
                 rejected.
         """
         accepted = self._accepted(machine, command)
-        result = self._runtime.propose(machine, accepted, id=from_uuid(id), deadline=deadline)
+        result = self._runtime.propose(machine, accepted, id=chosen_id(id), deadline=deadline)
         return plain_copy(result)
 
     async def apropose(
@@ -199,7 +199,7 @@ class CoreNodeApi(Closing):
     ) -> Value:
         """The asyncio version of `propose`."""
         accepted = self._accepted(machine, command)
-        result = await self._runtime.apropose(machine, accepted, id=from_uuid(id), deadline=deadline)
+        result = await self._runtime.apropose(machine, accepted, id=chosen_id(id), deadline=deadline)
         return plain_copy(result)
 
     def submit(
@@ -218,7 +218,7 @@ class CoreNodeApi(Closing):
             command: The command, as a plain value. It is copied.
             callback: Called once on the tick thread, with `(result, None)` or `(None, error)`. It must not block. The
                 errors are the same as for `propose`. If the node stops first, it may be called on another thread.
-            id: A request id, which is a UUID or 16 bytes. By default the node generates one, even inside `once`.
+            id: A request id, which is a UUID or 16 bytes. By default it comes from `once`, or is generated.
             deadline: The timeout for the outcome, in seconds.
 
         Raises:
@@ -230,7 +230,7 @@ class CoreNodeApi(Closing):
             callback(plain_copy(value), error)
 
         self._runtime.submit(
-            machine, self._accepted(machine, command), on_result, id=request_id(from_uuid(id)), deadline=deadline
+            machine, self._accepted(machine, command), on_result, id=request_id(chosen_id(id)), deadline=deadline
         )
 
     def submit_many(
@@ -263,13 +263,13 @@ class CoreNodeApi(Closing):
 
         accepted = [self._accepted(machine, command) for command in commands]
         given_ids = [None] * len(accepted) if ids is None else ids
-        plain_ids = [request_id(from_uuid(each)) for each in given_ids]
+        plain_ids = [request_id(chosen_id(each)) for each in given_ids]
         self._runtime.submit_many(machine, accepted, on_results, ids=plain_ids, deadline=deadline)
 
     def _accepted(self, machine: str, command: Value) -> Value:
         """Check a caller's command, and return a copy of it. Raises `Rejected`."""
         copy = plain_copy(command)
-        self.objects.check_command(machine, copy)
+        self._objects.check_command(machine, copy)
         return copy
 
     def query(
@@ -277,7 +277,7 @@ class CoreNodeApi(Closing):
         machine: str,
         read: Callable[[ReadTables, int], T],
         *,
-        consistency: Consistency = "local",
+        consistency: Consistency = "linearizable",
         deadline: float = limits.CALL_SECONDS,
     ) -> T:
         """Run a function on the tables of a state machine, between two log entries.
@@ -304,7 +304,7 @@ class CoreNodeApi(Closing):
         machine: str,
         read: Callable[[ReadTables, int], T],
         *,
-        consistency: Consistency = "local",
+        consistency: Consistency = "linearizable",
         deadline: float = limits.CALL_SECONDS,
     ) -> T:
         """The asyncio version of `query`."""
@@ -355,8 +355,8 @@ class CoreNodeApi(Closing):
         Returns:
             An object whose `close()` stops the calls.
         """
-        with self.supervision.adopting():
-            return self.leaders.add(LeaderCallback(self.leaders.watch, callback))
+        with self._supervision.adopting():
+            return LeaderCallback(internals(self.leaders).followers.add(LeaderThread(self.leaders.watch, callback)))
 
     @draws_one_id
     def transfer(self, node: str | None = None, *, reason: str = "", author: str = "", deadline: float = 5.0) -> str:
@@ -452,7 +452,7 @@ class CoreNodeApi(Closing):
         Raises:
             Unavailable: The node is closed, or does not respond in time.
         """
-        return read_audit(self, self._audit_trails, to_count(limit, "limit"))
+        return read_audit(self._runtime, self._audit_trails, to_count(limit, "limit"))
 
     aaudit = twin(audit)
 
@@ -475,7 +475,7 @@ class CoreNodeApi(Closing):
         Raises:
             Unavailable: The cluster has no quorum.
         """
-        for step in self.verification(deadline=deadline):
+        for step in self._verification_steps(deadline):
             if isinstance(step, VerificationReport):
                 return step
             progress(step)
@@ -483,16 +483,12 @@ class CoreNodeApi(Closing):
 
     averify = twin(verify)
 
-    def verification(self, *, deadline: float = limits.VERIFY_SECONDS) -> Iterator[str | VerificationReport]:
-        """Run the same verification as `verify`, step by step.
-
-        Returns:
-            An iterator that yields a progress message about once a second, and finally the report. Closing it cancels
-            the verification.
-        """
-        return self._verification_steps(deadline)
-
     def _verification_steps(self, seconds: float) -> Iterator[str | VerificationReport]:
+        """Run the verification of `verify`, step by step.
+
+        The iterator yields a progress message about once a second, and finally the report. Closing it cancels the
+        verification.
+        """
         return self._verifier.steps(seconds)
 
     # ---- Backups
@@ -503,7 +499,7 @@ class CoreNodeApi(Closing):
         *,
         consistency: Consistency = "linearizable",
         deadline: float = online.SECONDS,
-        with_mail: bool = False,
+        with_mail: bool = True,
     ) -> Summary:
         """Write the state of the whole cluster to a new file, and read the file back to check it.
 
@@ -516,7 +512,7 @@ class CoreNodeApi(Closing):
                 `"local"`, it contains what this node has applied, which needs no quorum.
             deadline: How long to wait for that state to reach this node's disk, in seconds.
             with_mail: Include the held messages, and the `RecordedFiles` of other extensions. Any that this host lacks
-                are fetched. Otherwise, the backup contains only their records.
+                are fetched. With False, the backup contains only their records.
 
         Returns:
             A summary of the file's contents.
@@ -529,11 +525,11 @@ class CoreNodeApi(Closing):
             MissingPrivilege: This process is not allowed to create the file.
             BackupIncomplete: No intact copy of some held messages was available. The file is written without them.
         """
-        content = self.backup_content(consistency=consistency, deadline=deadline, with_mail=with_mail)
+        content = self._backup_content(consistency=consistency, deadline=deadline, with_mail=with_mail)
         return save_and_verify(path, content)
 
-    def backup_content(
-        self, *, consistency: Consistency = "linearizable", deadline: float = online.SECONDS, with_mail: bool = False
+    def _backup_content(
+        self, *, consistency: Consistency = "linearizable", deadline: float = online.SECONDS, with_mail: bool = True
     ) -> Iterator[bytes]:
         """Return a backup as chunks of bytes, for a caller that stores it somewhere other than in a local file.
 
@@ -550,11 +546,11 @@ class CoreNodeApi(Closing):
         return online.content(
             self._runtime,
             self._storage.tables,
-            self.facts,
+            self._facts,
             schema,
             self._auditor.post,
-            directory=self.directory.path,
-            files=self.extensions.recorded_files if with_mail else (),
+            directory=self._directory.path,
+            files=self._extensions.recorded_files if with_mail else (),
             consistency=consistency,
             deadline=deadline,
         )
@@ -581,16 +577,16 @@ class CoreNodeApi(Closing):
             The id of the event that every node records before it removes anything. A second call returns the same id.
 
         Raises:
-            Rejected: `confirm` is not the cluster's name, or there are other members and `every_node` is not set. Also
-                raised if too few of the members that must sign the tombstone are up (code `endorsement-needed`).
+            Rejected: `confirm` is not the cluster's name, or there are other members and `every_node` is not set.
+            TryAgain: Too few of the members that must sign the tombstone are up (code `endorsement-needed`).
             Unavailable: The decision was not committed.
             OutcomeUnknown: The decision may have been committed.
         """
-        return self.teardown.destroy(
+        return self._membership.destruction.destroy(
             confirm, every_node=every_node, keep_software=keep_software, reason=reason, author=author
         )
 
-    def bury(self, tombstone: bytes, source: str = "a file") -> str:
+    def _bury(self, tombstone: bytes, source: str = "a file") -> str:
         """Tear this node down, because its cluster was destroyed while it was away.
 
         The call returns immediately. The node then stops and removes its data.

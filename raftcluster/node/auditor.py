@@ -26,7 +26,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import REFUSAL_LOG_SECONDS
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.change_events import ObservedCluster, changes
@@ -35,7 +35,7 @@ from raftcluster.node.change_feed import ChangeFeed, keep_progress, read_progres
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.transport.ports import Address
 
-log = get_logger("raftcluster.events")
+log = get_queued_logger("raftcluster.events")
 
 FILE: Final = "audit.json"
 """The file in the data directory that holds the cluster state that the auditor last saw."""

@@ -16,12 +16,12 @@ from raftcluster.events.audit import AuditTrail
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.storage.directory import DataDirectory
 
 T = TypeVar("T")
 
-log = get_logger("raftcluster.events")
+log = get_queued_logger("raftcluster.events")
 
 FILE: Final = "audit-config.json"
 """The file in the data directory that holds the sequence number of each trail's last recorded change."""

@@ -18,7 +18,7 @@ from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDe
 from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableComparer
 from raftcluster.errors import Excluded, StorageRefusal
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.lifecycle.examination import Part, read_evidence
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.stored_situation import stored_step
@@ -26,7 +26,7 @@ from raftcluster.membership.state.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.sector_file import SectorFile
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 REASONS: Final = {
     ROLLED_BACK: "was rolled back to an earlier state and lacks changes that it had acknowledged",
@@ -81,7 +81,7 @@ class Exclusions(Background):
         if self.rollback_detector.is_dirty:
             self._write(self.rollback_detector.evidence.to_value())
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the alarm texts by code. Call this on the tick thread.
 
         The alarms cover only current members, so an alarm clears when its member is removed.

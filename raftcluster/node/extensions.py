@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.known_node import PROVISIONAL
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
@@ -86,7 +87,7 @@ class Extensions:
             extension.open(context)
             if not _is_built_in(extension):
                 for call in extension.calls:
-                    call.check_owner(extension)
+                    SocketCall.of(call).check_owner(extension)
 
     def start(self) -> None:
         """Start each extension, and enable the reporting hooks."""
@@ -131,12 +132,12 @@ class Extensions:
     def warnings(self) -> list[str]:
         return _joined(self._ask("warnings", lambda answer, _: hook_answers.texts(answer)))
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the faults that the extensions report, by alarm code. Failing hooks add the `extension` alarm."""
         alarms = _merged(self._ask("alarms", hook_answers.alarms, _ALARM_CODES))
         hooks = self._hooks.copy().values() if self._is_running else ()
-        if troubles := sorted(filter(None, (hook.trouble for hook in hooks))):
-            alarms["extension"] = f"{'; '.join(troubles)} (fix it in the application; see the log for details)"
+        if problems := sorted(filter(None, (hook.problem for hook in hooks))):
+            alarms["extension"] = f"{'; '.join(problems)} (fix it in the application; see the log for details)"
         for hook in hooks:
             hook.retry()
         return alarms
@@ -145,8 +146,9 @@ class Extensions:
         counts = self._ask("check_counts", lambda answer, _: hook_answers.check_counts(answer))
         return CheckCounts(sum(each.decided for each in counts), sum(each.degraded for each in counts))
 
-    def metrics(self) -> list[Metric | Histogram]:
-        return _joined(self._ask("metrics", hook_answers.metrics))
+    def metrics(self, taken: Collection[str]) -> list[Metric | Histogram]:
+        """Return the extensions' metrics. `taken` are the names that the core uses."""
+        return _joined(self._ask("metrics", hook_answers.metrics, taken))
 
     def worker_facts(self) -> dict[str, Value]:
         """Return the facts that the extensions provide to workers.

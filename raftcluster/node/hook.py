@@ -13,10 +13,10 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.concurrency.threads import has_result, run_on_thread
 from raftcluster.internal.own_state import reading_own_state
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.node.hook_answers import WrongAnswerError
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 HOOK_SECONDS: Final = 1.0
 """Timeout for a hook of an application's extension.
@@ -44,7 +44,7 @@ class Hook:
     def __init__(self, extension: str, name: str, *, is_built_in: bool) -> None:
         self.answer: Any = None
         """The hook's last result. None before the first call returns, and after any error other than `Unavailable`."""
-        self.trouble = ""
+        self.problem = ""
         """A description of the hook's fault, for use in an alarm text. Empty while the hook works."""
         self._extension = extension
         self._name = name
@@ -83,7 +83,7 @@ class Hook:
             with suppress(Unavailable):
                 self._run(self._last_call)
 
-        if self.trouble and (self._unawaited is None or self._unawaited.done()):
+        if self.problem and (self._unawaited is None or self._unawaited.done()):
             self._unawaited = self._start_thread(repeat)
 
     def close(self) -> None:
@@ -125,7 +125,7 @@ class Hook:
         self.answer = answer
         if self._is_built_in or time.monotonic() - began < HOOK_SECONDS:
             self._is_late = False
-            self.trouble = ""
+            self.problem = ""
         else:
             self._record_timeout()
         return answer
@@ -135,7 +135,7 @@ class Hook:
         self._record_fault(f"takes more than {HOOK_SECONDS:g} s in {self._name}, which must not block")
 
     def _record_fault(self, fault: str, error: BaseException | None = None) -> None:
-        trouble = f"the extension {self._extension} {fault}"
-        if trouble != self.trouble and not self._is_closed:
-            log.error("%s", trouble, exc_info=error)
-        self.trouble = trouble
+        problem = f"the extension {self._extension} {fault}"
+        if problem != self.problem and not self._is_closed:
+            log.error("%s", problem, exc_info=error)
+        self.problem = problem

@@ -20,8 +20,6 @@ from raftcluster.extension import CheckCounts, Histogram, Metric
 
 _CODE: Final = re.compile(r"[a-z][a-z0-9_-]{0,62}")
 _METRIC_NAME: Final = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
-_REPLACEABLE_METRICS: Final = frozenset({"greylist_check_duration_seconds"})
-"""Metrics of built-in extensions whose names were free in 0.7. An application's metric of such a name replaces ours."""
 _RESERVED_LABELS: Final = frozenset(["cluster", "node"])
 
 
@@ -92,7 +90,6 @@ def check_counts(answer: object) -> CheckCounts:
 def metrics(answer: Iterable[object], taken: Collection[str]) -> list[Metric | Histogram]:
     """Validate and return metrics. A single invalid metric would make Prometheus reject the whole page."""
     found: dict[str, Metric | Histogram] = {}
-    taken = set(taken) - _REPLACEABLE_METRICS
     for each in answer:
         if not isinstance(each, Metric | Histogram):
             raise WrongAnswerError(f"a {type(each).__name__} instead of a Metric or Histogram")

@@ -10,10 +10,10 @@ from typing import Final
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.membership.state.tables import ClusterView
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 HAND_OVER_SECONDS: Final = 1.0
 """How long a closing leader waits for its successor. It waits longer if network latency slows the transfer."""

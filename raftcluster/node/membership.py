@@ -35,7 +35,7 @@ from raftcluster.status import OptionalStatus
 from raftcluster.storage.directory import archive
 from raftcluster.transport.mint import Signer
 from raftcluster.transport.ports import Address
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 _KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown")
 """Rejection codes for a readmission after which the node can rejoin only with a token."""
@@ -76,7 +76,7 @@ class NodeMembership:
         host = replication.runtime
         mesh = replication.mesh
         keystore = replication.keystore
-        outlet = storage.recorder.outlet
+        system_log = storage.recorder.system_log
         self._storage = storage
         self._replication = replication
         self._facts = facts
@@ -121,7 +121,7 @@ class NodeMembership:
         # The reconcilers bring this node's keys, voters and firewall in line with the members' table.
         software = installed_software.prefix_for(directory.path)
         self._destruction_recorder = DestructionRecorder(
-            directory, keystore, host.id, storage.recorder, outlet.sync, software
+            directory, keystore, host.id, storage.recorder, system_log.sync, software
         )
         self.reconciler = Reconciler(
             host,
@@ -185,13 +185,13 @@ class NodeMembership:
             status["forming"] = self._inviter.waiting_for or ""
         return status
 
-    def troubles(self) -> Mapping[str, str]:
+    def alarms(self) -> Mapping[str, str]:
         """Return the faults that the membership components report, by alarm code."""
-        troubles: dict[str, str] = {}
+        alarms: dict[str, str] = {}
         for part in (self.reconciler, self._inquiry, self._inviter, self._firewall):
             if part is not None:
-                troubles |= part.troubles()
-        return troubles
+                alarms |= part.alarms()
+        return alarms
 
     @property
     def own_address(self) -> Address:
@@ -220,9 +220,9 @@ class NodeMembership:
                 peer: MemberStanding.UP if each is MemberStanding.OUTSIDE else each for peer, each in standings.items()
             }
             standings[me] = MemberStanding.UNACCEPTED
-        elif "key-lost" in self.reconciler.troubles():
+        elif "key-lost" in self.reconciler.alarms():
             standings[me] = MemberStanding.DAMAGED
-        elif "alone" in self.reconciler.troubles() and address_change.is_unannounced(self._facts, view):
+        elif "alone" in self.reconciler.alarms() and address_change.is_unannounced(self._facts, view):
             standings[me] = MemberStanding.MOVED
         return standings
 
@@ -248,7 +248,7 @@ class NodeMembership:
         self.reconciler.accept_tombstone(tombstone, source)
         return statement.event_id
 
-    def serve_join(self, stream: Stream) -> None:
+    def serve_join(self, stream: TlsStream) -> None:
         """Serve a stream of the kind `JOIN`.
 
         The stream comes either from a host that has no certificate, or from a member that has moved or plans to destroy

@@ -14,11 +14,11 @@ from raftcluster.consensus.messages import StopNotice
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
-from raftcluster.node.planned_stop import GIVE_UP_SECONDS, MESSAGE, PlannedStop, StopOutcome
+from raftcluster.node.planned_stop import GIVE_UP_SECONDS, PlannedStop, StopOutcome
 
-log = get_logger("raftcluster.cluster")
+log = get_queued_logger("raftcluster.cluster")
 
 LATE_SECONDS: Final = 1.0
 """Extra time that `give_up` waits beyond `GIVE_UP_SECONDS`. The tick thread enforces that timeout, but may hang."""
@@ -32,7 +32,7 @@ class OwnVote:
     def __init__(self, runtime: Runtime, replica: Replica, dispatcher: Dispatcher) -> None:
         """Hook into the messages of `dispatcher`. The tick thread must not have started yet."""
         self._runtime = runtime
-        self._stop = PlannedStop(replica, lambda peer: dispatcher.can_send(peer, MESSAGE))
+        self._stop = PlannedStop(replica)
         dispatcher.register(StopNotice, self._stop.on_message)
         dispatcher.on_link_down = self._stop.on_link_down
 

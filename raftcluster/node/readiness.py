@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
 
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import DataVersion, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle.machine_watch import MachineWatch
 from raftcluster.membership.reconciliation.reconciler import Reconciler
+from raftcluster.membership.state.features import missing_baseline
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.leader_view import LeaderView
@@ -17,6 +20,9 @@ from raftcluster.node.no_leader import no_leader
 from raftcluster.node.own_vote import OwnVote
 from raftcluster.objects.api import Objects
 from raftcluster.transport.mesh import Mesh
+
+FOUNDING_SECONDS: Final = 60.0
+"""Timeout for the first two log entries of a new cluster. Only a stalled disk or host needs more than a second."""
 
 
 class Readiness:
@@ -71,6 +77,26 @@ class Readiness:
                     ) from error
                 self._leader_view.changed.wait(min(0.05, _seconds_until(end)))
 
+    def wait_until_founded(self) -> None:
+        """Wait until the founder has created its cluster and enabled its features, or has stopped.
+
+        A command that entered the log earlier would be applied by the rules of an older release. The founder is the
+        only member, so this needs no other host. Raises `Unavailable` after `FOUNDING_SECONDS`.
+        """
+        end = time.monotonic() + FOUNDING_SECONDS
+        while self._runtime.failure is None and "incompatible" not in self._reconciler.alarms():
+            with suppress(Unavailable):
+                view = self._runtime.query("cluster", ClusterView.read, consistency="local")
+                if view.facts is not None and {*self._features} <= {*view.enabled}:
+                    return
+            if time.monotonic() >= end:
+                raise Unavailable(
+                    f"the new cluster could not store its first commands within {FOUNDING_SECONDS:.0f} s",
+                    subject=self._runtime.name,
+                    remedy="check the disk and the node's log, then start the node again",
+                )
+            self._sleep(0.005)
+
     def _catch_up(self, end: float) -> None:
         """Make one attempt to become ready before the monotonic time `end`. Raises `Unavailable`."""
         view = self._runtime.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
@@ -93,13 +119,15 @@ class Readiness:
             self._sleep(0.05)
 
     def _wait_for_features(self, view: ClusterView) -> None:
-        """In a single-node cluster, wait up to `CALL_SECONDS` for the reconciler to enable the node's features.
+        """Wait up to `CALL_SECONDS` for the reconcilers to enable the baseline, or all features of a single node.
 
-        A new cluster therefore has them before a second host joins, and no later outage can hold them up.
+        An upgraded or restored cluster therefore has them before a second host joins, and no outage can hold them up.
         """
         end = time.monotonic() + limits.CALL_SECONDS
-        while list(view.live()) == [self._runtime.id] and not {*self._features} <= {*view.enabled}:
-            if time.monotonic() >= end or "incompatible" in self._reconciler.troubles():
+        while missing_baseline(view.enabled, self._features) or (
+            list(view.live()) == [self._runtime.id] and not {*self._features} <= {*view.enabled}
+        ):
+            if time.monotonic() >= end or "incompatible" in self._reconciler.alarms():
                 return
             self._sleep(0.005)
             view = self._runtime.query("cluster", ClusterView.read)

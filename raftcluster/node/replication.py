@@ -33,7 +33,7 @@ from raftcluster.status import CopyRow
 from raftcluster.storage.directory import has_run
 from raftcluster.storage.ports import Entry
 from raftcluster.transport.mesh import Mesh
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 SPOOL: Final = "snapshot.part"
 """The file in the data directory to which an incoming snapshot is written."""
@@ -61,7 +61,7 @@ class Replication:
         product. `on_health` is called on the tick thread when the storage fails or recovers.
 
         Raises `DataVersion` if `machines` lacks a state machine that previously ran in this directory, because its
-        acknowledged commands would be lost.
+        acknowledged commands would be lost, or if the node has other members and a higher schema lacks its migration.
         """
         directory = storage.directory
         self._storage = storage
@@ -115,6 +115,8 @@ class Replication:
         self._members_revision = -1
         self._await_snapshot_after_rejoin()
         self._follow_members()
+        if (self.replica.journal.voters() | self.runtime.observers) - {self.replica.me}:
+            machine_record.refuse_unmigrated(directory, machines, storage.tables, self._record)
         time_jump.supervise_clock(self.replica, machines.perishables)
         self._on_checkpoint()
 
@@ -125,7 +127,7 @@ class Replication:
         has_data = self.replica.me in ClusterTables(self.replica.applier.tables("cluster")).members()
         self.runtime.start(self.replica, dispatcher, has_data=has_data)
 
-    def serve_snapshot(self, stream: Stream) -> None:
+    def serve_snapshot(self, stream: TlsStream) -> None:
         """Send the tables to a member. Runs on the stream's own thread."""
 
         def note(index: int | None) -> None:
@@ -167,7 +169,7 @@ class Replication:
             ),
         ]
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the `copy-outrun` alarm if any members cannot catch up. Runs on the tick thread."""
         names = ", ".join(sorted(map(self.mesh.label, self.replica.retention.outrun_members())))
         if not names:

@@ -6,14 +6,19 @@ In all functions, `facts` is the content of node.json. Those that change the fil
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from raftcluster.consensus import pysyncobj_adapter
-from raftcluster.errors import Refusal
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.errors import Refusal, StorageFull
+from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.system import volumes
+from raftcluster.internal.system.directory_owner import note_start_by_owner, other_owner, owner_remedy
+from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.backup.offline import check_finished
+from raftcluster.lifecycle.forming.roster import Roster, secret_faults
 from raftcluster.membership.joining import creation
-from raftcluster.membership.reconciliation.reconciler import check_not_removed
+from raftcluster.membership.reconciliation.reconciler import GENESIS, check_not_removed
 from raftcluster.membership.state.features import ASSUMED
 from raftcluster.membership.state.records import ClusterFacts, product_name
 from raftcluster.membership.teardown.tombstone import supersede_archive
@@ -23,7 +28,7 @@ from raftcluster.storage.directory import STARTED, DataDirectory, has_run
 from raftcluster.storage.log import LogStore
 from raftcluster.transport import mint
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 
 def read_facts(directory: DataDirectory) -> dict[str, Any]:
@@ -46,6 +51,8 @@ def store_arguments(directory: DataDirectory, facts: dict[str, Any], product: st
 def protect_files(directory: DataDirectory, folders: Sequence[str]) -> None:
     """Protect the node's files, and those in its extensions' `folders`, from other users and forked processes."""
     directory.add_folders(folders)
+    with suppress(StorageFull):  # A node starts on a full disk, and the next start tries again.
+        directory.record_folders(folders)
     if exposed := modes.restrict(directory.path, folders):
         has_key = any(each.suffix == ".key" for each in exposed)
         advice = "; if the private key may have been read: raftcluster certs rotate" if has_key else ""
@@ -76,6 +83,32 @@ def interpreter_alarms() -> dict[str, str]:
     except Refusal as error:
         return _alarm("interpreter", f"this node cannot issue or renew certificates: {error}")
     return {}
+
+
+def volume_alarms(directory: DataDirectory) -> dict[str, str]:
+    """Return an alarm if the directory's file system cannot keep the node's data, or an empty dict otherwise."""
+    storage = volumes.unfit_storage(*volumes.filesystem_of(directory.path))
+    if not storage or volumes.is_temporary(directory.path):
+        return {}
+    text = (
+        f"{directory.path} is on {storage}, so this node can lose changes that it has acknowledged "
+        "(stop the node, and move the directory to a local disk, or in a container to a persistent volume)"
+    )
+    return _alarm("volume", text)
+
+
+def exposure_alarms(directory: DataDirectory, roster: Roster | None) -> dict[str, str]:
+    """Return an alarm if others could take over the node or join its cluster, or an empty dict otherwise.
+
+    A new node is refused for these faults. A member starts, because its cluster may depend on it.
+    """
+    faults = [str(each) for each in secret_faults(roster)] if roster else []
+    if other_owner(directory.path):
+        faults.append(
+            f"the node runs as root, but {directory.path} belongs to another user, who can make it write to any file "
+            f"({owner_remedy(directory.path)})"
+        )
+    return _alarm("exposed", "; ".join(faults)) if faults else {}
 
 
 def named_features(facts: dict[str, Any], features: Sequence[str] | None) -> Sequence[str]:
@@ -110,12 +143,18 @@ def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: Clu
         directory.write_node(facts)
 
 
+def is_founding(directory: DataDirectory) -> bool:
+    """Return whether this is the first start of a new cluster's first node. Call this before `mark_started`."""
+    return exists(directory.path / GENESIS) and not has_run(directory)
+
+
 def mark_started(directory: DataDirectory, entries: LogStore) -> None:
     """Record in the data directory and in its archive that the node has run.
 
     The log is made durable first, so that it has its first entry before this node can be asked for a vote.
     """
     supersede_archive(directory.path)  # The node may have been created by an older version, or by another user.
+    note_start_by_owner(directory.path)
     if not has_run(directory):
         entries.block()
         directory.write(STARTED, b"")

@@ -21,10 +21,9 @@ from raftcluster.node.leader_view import match_indexes
 from raftcluster.node.membership import NodeMembership
 from raftcluster.node.replication import Replication
 from raftcluster.status import MemberRow, NodeStatus, ReplicaStatus, Role
+from raftcluster.transport.handshake import VERSION_FIELD
 from raftcluster.transport.ports import LinkInfo
 
-VERSION_FIELD: Final = "version"
-"""The field of the hello in which a node states its version of raftcluster."""
 _VERSION_LENGTH: Final = 64  # A peer must not be able to inflate the status.
 
 
@@ -115,7 +114,6 @@ def node_status(replica: Replica, facts: Mapping[str, Any], failure: Raftcluster
         "id": me,
         "name": facts["name"],
         "cluster_id": facts["cluster_id"],
-        "lab": facts["lab"],
         "role": _role(engine.is_leader, me, voters, is_observer=engine.is_observer(me)),
         "leader": engine.leader,
         "term": engine.term,

@@ -10,6 +10,7 @@ from raftcluster.events.catalogue import EventKind
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
+from raftcluster.internal.private import internals
 from raftcluster.lifecycle.examination import examine
 from raftcluster.lifecycle.stopped_host import refuse_damaged
 from raftcluster.storage.directory import DataDirectory
@@ -25,7 +26,7 @@ class NodeStorage:
         self,
         directory: DataDirectory,
         facts: Mapping[str, Any],
-        outlet: SystemLog,
+        system_log: SystemLog,
         event_kinds: Iterable[EventKind],
         undo: ExitStack,
         *,
@@ -35,11 +36,12 @@ class NodeStorage:
         self.directory = directory
 
         # The event log is opened first, because problems with the other stores are recorded as events.
-        recorder = Recorder(EventLog(directory.events), facts, outlet, kinds=event_kinds)
+        recorder = Recorder(EventLog(directory.events), facts, system_log, kinds=event_kinds)
         self.recorder = undo.enter_context(closing(recorder))
 
         examination = examine(directory)
         refuse_damaged(directory, facts, examination, has_app=has_app)
         self.log = undo.enter_context(closing(LogStore(directory.log, stored=examination.log)))
         self.tables = undo.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self.log.written)))
-        self.local = undo.enter_context(closing(LocalStore(directory.local)))
+        self.local = LocalStore(directory.local)
+        undo.callback(internals(self.local).close)

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from functools import partial
 
 from raftcluster.consensus.replica import Replica
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import Refusal, Rejected, Unavailable
+from raftcluster.internal.error_classes import recast
 from raftcluster.internal.machines.machine_parts import NUMBER
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing.time_jumps import (
     BELIEVED_MS,
     Perishable,
@@ -20,7 +21,7 @@ from raftcluster.internal.timing.time_jumps import (
 from raftcluster.leases import machine as leases
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 
 def supervise_clock(replica: Replica, perishables: Sequence[Perishable]) -> None:
@@ -72,7 +73,7 @@ def confirm_clock(replica: Replica, today: str) -> None:
     """Implement `Members.confirm_clock`: let cluster time jump to the leader's clock if that matches `today`."""
     if not replica.engine.is_leader:
         remedy = "confirm the clock on the leader; `raftcluster status` shows which node that is"
-        raise Rejected("this node is not the leader", subject="clock", remedy=remedy)
+        raise recast(Rejected("this node is not the leader", subject="clock", remedy=remedy), Refusal)
     now = replica.clock.now()
     if now is None:
         raise Unavailable("the leader does not know the cluster time yet", subject="clock", remedy="try again")

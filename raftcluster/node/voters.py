@@ -12,7 +12,7 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.errors import Unavailable
-from raftcluster.internal.machines.machine_parts import rejected
+from raftcluster.internal.error_classes import try_again
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation.reconciler import VoterStatus
 from raftcluster.membership.state.tables import ClusterView
@@ -110,7 +110,7 @@ class EngineVoters:
         if not self._wait_for_quorum_without(node_id):
             member = self._runtime.query("cluster", ClusterView.read).members.get(node_id)
             name = member.name if member else node_id
-            raise rejected(
+            raise try_again(
                 "would-lose-quorum",
                 f"without {name} too few voters are up to date; it keeps its vote until more are",
                 subject=node_id,

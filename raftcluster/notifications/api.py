@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
@@ -35,6 +36,12 @@ _LIST_PAGE: Final = 100
 """Number of notifications that `list` decodes in one turn on the tick thread."""
 NOTIFICATION_SECONDS: Final = 7 * 86_400.0
 """Default lifetime of a notification: one week."""
+
+
+class NotificationsInternals(NamedTuple):
+    """The private members of `Notifications` that its node uses."""
+
+    close: Callable[[], None]
 
 
 @plain_arguments()
@@ -80,8 +87,8 @@ class Notifications:
             text: The human-readable message.
             key: Deduplication key. While a notification with the same key is neither acknowledged nor expired, no new
                 one is created, and the position of the existing one is returned. With a key, it is therefore safe to
-                publish again after `OutcomeUnknown`. The existing notification keeps its severity, text and payload,
-                even if the new severity is higher. To escalate a problem, make the severity part of the key.
+                publish again after `OutcomeUnknown`. The existing notification keeps its text and payload. A higher
+                severity makes a new notification, which takes over the key.
             payload: Plain values for programs that read the notification.
             ttl: Seconds until the notification expires. The default is a week.
             deadline: Timeout in seconds.
@@ -120,7 +127,7 @@ class Notifications:
     aacknowledge = twin(acknowledge)
 
     def list(
-        self, *, after: int = 0, acknowledged: bool = False, consistency: Consistency = "local"
+        self, *, after: int = 0, acknowledged: bool = False, consistency: Consistency = "linearizable"
     ) -> list[Notification]:
         """Return the unacknowledged notifications, oldest first.
 
@@ -228,7 +235,7 @@ class Notifications:
 
     alast = twin(last)
 
-    def close(self) -> None:
+    def _close(self) -> None:
         """Stop all subscriptions. Called by `Node.close`. Idempotent."""
         self._is_closed = True
         self._followers.close()
@@ -255,6 +262,10 @@ class Notifications:
         advance = partial(self.advance, consumer)
         aadvance = partial(self.aadvance, consumer)
         return ConsumerCursor(items, attrgetter("position"), advance, aadvance, batch)
+
+    @property
+    def _internals(self) -> NotificationsInternals:
+        return NotificationsInternals(self._close)
 
 
 async def _confirm(query: MachineQuery, position: int) -> None:

@@ -17,7 +17,7 @@ Commands
 
 Positions increase and are never reused. A non-empty key is open from publication until its notification is
 acknowledged, expires or is dropped. Publishing under an open key only increments `repeats`, and returns the existing
-position.
+position. A higher severity makes a new notification instead, which takes over the key.
 
 When there are more than `NOTIFICATIONS` items, the oldest is dropped, whether or not a consumer has read it. "dropped"
 is the highest position lost this way, which lets a reader detect that it has missed something.
@@ -36,6 +36,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.machines.confinement import has_safe_defaults
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.internal.machines.machine_parts import (
     NUMBER,
@@ -255,7 +256,7 @@ def _publish(tables: Tables, item: Notification) -> list[Value]:
     if key and (row := tables.get(KEYS, key)) is not None:
         (position,) = NUMBER.unpack(row)
         known = _item(tables, position)
-        if known is not None and item.time < known.expires:
+        if known is not None and item.time < known.expires and not _escalates(item, known):
             _put(tables, known._replace(repeats=known.repeats + 1))
             return [position, False]
     item = item._replace(position=read_last(tables) + 1)
@@ -272,6 +273,12 @@ def _publish(tables: Tables, item: Notification) -> list[Value]:
         _remove(tables, position)
         put_number(tables, _DROPPED, position)
     return [item.position, True]
+
+
+def _escalates(item: Notification, known: Notification) -> bool:
+    if has_safe_defaults():
+        return SEVERITIES.index(item.severity) > SEVERITIES.index(known.severity)
+    return False
 
 
 def _acknowledge(tables: Tables, time: int, position: int, author: str, node: str) -> list[Value]:

@@ -8,7 +8,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Final, Protocol
 
-from raftcluster.calls.call import Call, Resumption
+from raftcluster.calls.call import Resumption, SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, Origin, RemoteCursor, RemoteIteration, StreamClient
 from raftcluster.calls.results import (
@@ -42,7 +42,7 @@ def _afollow(node: _Owner, since: int | None = None) -> AsyncIteration[Notificat
 
 
 _FOLLOW: Final = CALLS.add(
-    Call(
+    SocketCall(
         "notifications.follow",
         run=_follow,
         run_in_loop=_afollow,
@@ -57,7 +57,11 @@ class RemoteNotifications(ApiPart):
     """Remote proxy for `Node.notifications`."""
 
     list, alist = CALLS.call(
-        "notifications.list", Notifications.list, returns=Returns[builtins.list[NotificationDict]], right="read"
+        "notifications.list",
+        Notifications.list,
+        returns=Returns[builtins.list[NotificationDict]],
+        right="read",
+        sends_consistency=True,
     )
     publish, apublish = CALLS.call("notifications.publish", Notifications.publish, right="change")
     acknowledge, aacknowledge = CALLS.call("notifications.acknowledge", Notifications.acknowledge, right="change")
@@ -88,12 +92,6 @@ class RemoteNotifications(ApiPart):
     ) -> AsyncIteration[NotificationDict]:
         """The asyncio version of `subscribe`, for `async for`."""
         return AsyncRemoteIteration(*self._cursors(consumer, since, batch))
-
-    def follow(
-        self, since: int | None = None, *, consumer: str | None = None, batch: int = 1
-    ) -> Iteration[NotificationDict]:
-        """Same as `subscribe`, but with the arguments in a different order."""
-        return self.subscribe(consumer, since=since, batch=batch)
 
     def _cursors(
         self, consumer: str | None, since: int | None, batch: int

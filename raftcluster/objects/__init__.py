@@ -20,22 +20,22 @@
 The package is built on `StateMachine`. To find your way around, follow one call:
 
 1. `replicated`, `methods` and `table` define what an application declares: the class, its commands and reads, and its
-   tables. `decorator_order` warns of a decorator that hides a command.
+   tables. `decorator_order` refuses a decorator that hides a command.
 2. `handle` encodes a call with `encoding`. It proposes commands to the cluster, and sends reads to the node's `api`.
 3. `definition` executes the call in the node. A command must first be enabled in the `catalog`. On its way to the log
    it passes through `screening`, where `fit` checks that another version of the class would not alter its arguments.
    `switch_guard` preserves that guarantee if the next version takes over in the meantime.
 4. The method accesses its tables through a `context`. `table_type`, `key_type` and `keys` convert keys and values, and
-   `rows` stores them.
+   `rows` stores them. `recorded_defaults` completes old rows, and `round_trips` refuses a value that would come back
+   changed. `ordered_sets`, `safe_calls` and `copies` see that the command does the same everywhere, and loses nothing.
 
-A `batch` holds many calls of one command. `batch_sender` sends them in parts, each as one `batch_command`, and the
-node's `batch_gate` holds them until the cluster has enabled the feature that batches require.
+A `batch` holds many calls of one command. `batch_sender` sends them in parts, each as one `batch_command`.
 
 `succession` rejects a new version of a class that would lose data, using `type_changes` and `defaults`. `upkeep` does a
 node's background work. `watch` provides the iterators over changes, which read from a `change_cursor`, and `twins`
 provides the asyncio method names. The ready-made objects are in `containers`, `queue` and `rate_limit`, and `naming`
-creates several objects from one class. During an upgrade, `text_enums` makes commands that use a `StrEnum` behave as
-they do in release 0.2.
+creates several objects from one class. `text_enums` makes the commands that release 0.2 stored give the same results
+as they did then.
 """
 
 from raftcluster.internal.waiting.cursors import FellBehind

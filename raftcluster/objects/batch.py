@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar
 
-from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.errors import RaftclusterError
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 OnOutcomes = Callable[[list[Any] | None, RaftclusterError | None], object]
-"""A callback that receives `(outcomes, None)` or `(None, error)`."""
+"""A callback that receives `(results, None)` or `(None, error)`."""
 
 
 class Sender(Protocol):
@@ -31,7 +31,7 @@ class CallBatch(Generic[P, R]):
         batch = Limits(node).take.batch()
         for user in users:
             batch.add(user, 1)
-        outcomes = batch.call()
+        results = batch.call()
 
     The calls are applied in the order in which they were added. A batch is not a transaction: each call has its own
     result or rejection, and other commands may be applied between two calls. `len` returns the number of calls. Batches
@@ -42,7 +42,7 @@ class CallBatch(Generic[P, R]):
     batches. An empty batch returns `[]` without asking the cluster.
 
     Sending is idempotent: each call is applied once, no matter how often the batch is sent, and keeps its outcome.
-    After an error, send the same batch again. Inside `once`, a batch uses one request id, like a single command. A
+    After an outage, send the same batch again. Inside `once`, a batch uses one request id, like a single command. A
     retry, even from another host, then gets the outcomes of the first attempt, and applies only the remaining calls.
     """
 
@@ -58,10 +58,12 @@ class CallBatch(Generic[P, R]):
         return len(self._sender)
 
     @property
-    def outcomes(self) -> list[R | Rejected]:
+    def outcomes(self) -> list[R | RaftclusterError]:
         """The outcomes known so far, in order.
 
-        After an error, the list covers only the leading calls. The remaining calls may or may not have been applied.
+        An outcome is the call's result, or the error that it would have raised as a single call. After `Incomplete`,
+        the list covers all calls. After another error, it covers only the leading calls, and the remaining calls may or
+        may not have been applied.
         """
         return self._sender.outcomes()
 
@@ -75,30 +77,29 @@ class CallBatch(Generic[P, R]):
         """
         self._sender.add(arguments, named)
 
-    def call(self) -> list[R | Rejected]:
+    def call(self) -> list[R]:
         """Send the calls and wait for them.
 
         Returns:
-            The outcome of each call, in order: either its result, or the `Rejected` that it would have raised as a
-                single call. A rejected call changes nothing, and its error is returned rather than raised.
+            The result of each call, in order.
 
         Raises:
-            Rejected: No call was applied, because the cluster rejects all of them. The code is `feature-missing` if a
-                member has not confirmed the feature `raftcluster.batches`, which release 0.2 lacks.
+            Incomplete: At least one call failed, and changed nothing. All others were applied. See `outcomes`.
+            Rejected: No call was applied, because the cluster rejects all of them.
             Unavailable: No call was applied.
             OutcomeUnknown: Some calls may have been applied. Call again to resume the batch where it stopped.
         """
         return self._sender.call()
 
-    async def acall(self) -> list[R | Rejected]:
+    async def acall(self) -> list[R]:
         """The asyncio version of `call`. If the task is canceled, some calls may have been applied."""
         return await self._sender.acall()
 
-    def submit(self, callback: Callable[[list[R | Rejected] | None, RaftclusterError | None], object]) -> None:
+    def submit(self, callback: Callable[[list[R] | None, RaftclusterError | None], object]) -> None:
         """Send the calls as `call` does, without waiting for them.
 
         Args:
-            callback: Called as `callback(outcomes, None)` or `callback(None, error)`. It runs on a thread of the node
+            callback: Called as `callback(results, None)` or `callback(None, error)`. It runs on a thread of the node
                 or worker, so it must not block. If nothing is sent, as for an empty batch, it is called immediately.
         """
         self._sender.submit(callback)

@@ -7,11 +7,11 @@
 The calls run in order. A rejected call is undone. Its result is None, and its error strings go into the dict.
 
 The command may stop early, in which case its result has fewer items. It stops before a call whose outcome would make
-the result too large to store, whose arguments do not fit, or that fails with an error other than `Rejected`. That call
+the result too large to store, whose arguments do not fit, or that fails with an error that is no refusal. That call
 changes nothing. The caller resends the remaining calls, and if even the first of them cannot run in a batch, sends that
 one as an ordinary command. Every unusual call therefore gets exactly the outcome it would get without a batch.
 
-Release 0.2 rejects this command as malformed. So does `consensus.applier`, until `FEATURE` is enabled.
+Until `FEATURE` is enabled, `consensus.applier` rejects this command as malformed.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -24,8 +24,9 @@ from operator import itemgetter
 from typing import Any, Final
 
 from raftcluster.codec import Value, pack
-from raftcluster.errors import Rejected
+from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
+from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.machines.confinement import HOST_FAULTS
 from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.internal.machines.machine_parts import stored_texts
@@ -191,7 +192,7 @@ class BatchExecution:
                 self._bytes += _NUMBER_BYTES if type(result) in _NUMBERS else len(pack(result))
             except BaseException as error:
                 self._tables.undo_writes(earlier_writes)
-                if isinstance(error, HOST_FAULTS) or not isinstance(error, Rejected):
+                if isinstance(error, HOST_FAULTS) or not isinstance(error, REFUSALS):
                     raise
                 if self._record_rejection(error):
                     continue
@@ -201,7 +202,7 @@ class BatchExecution:
                 return
             results.append(result)
 
-    def _record_rejection(self, error: Rejected) -> bool:
+    def _record_rejection(self, error: RaftclusterError) -> bool:
         """Record `error` as the outcome of the next call. Return False if it does not fit in the result."""
         texts = stored_texts(error)
         self._bytes += _NUMBER_BYTES + len(pack(texts))

@@ -86,8 +86,8 @@ class Catalog:
 
         Normally these are the enabled signatures. Until all members have announced the version, they are the signatures
         that all announcements of the version so far have in common. If no member has announced the version, the result
-        is None. Only release 0.2 nodes send commands before all members have announced the version; see the `screening`
-        module.
+        is None. The `screening` module keeps commands out of the log until all members have announced the version, but
+        logs that release 0.2 stored may hold earlier ones.
         """
         return self.enabled[version] if version in self.enabled else self._common(version)
 

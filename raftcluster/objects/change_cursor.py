@@ -10,6 +10,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.waiting.aio import Idle, PagedCursor
 from raftcluster.internal.waiting.cursors import PAGE, RETRY_SECONDS, FellBehind
 from raftcluster.machine import ReadTables
+from raftcluster.objects.recorded_defaults import complete_row
 from raftcluster.objects.rows import ObjectRows, table_prefix
 
 
@@ -20,11 +21,12 @@ class ChangeCursor(PagedCursor):
     time, for example while it replays its log after a restart.
     """
 
-    def __init__(self, host: Host, machine: str, table: str, since: int) -> None:
+    def __init__(self, host: Host, machine: str, table: str, since: int, latest_version: int) -> None:
         self._host = host
         self._machine = machine
         self._table = table
         self._prefix = table_prefix(table)
+        self._latest_version = latest_version
         self._reached = since
         self._loaded: deque[Value] = deque()
 
@@ -58,7 +60,10 @@ class ChangeCursor(PagedCursor):
         if changes is None:
             text = f"the changes of {self._machine}.{self._table} after number {self._reached} are no longer kept"
             raise FellBehind(text, subject=self._table, remedy="watch again, then read the table")
-        return changes
+        return [
+            (number, key, complete_row(tables, self._prefix + key, row, self._latest_version))
+            for number, key, row in changes
+        ]
 
     def _load(self, changes: list[tuple[int, bytes, bytes | None]]) -> Idle | None:
         for number, key, row in changes:

@@ -15,6 +15,7 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.machines.confinement import HOST_FAULTS, note_fault
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.objects.batch import Sender
+from raftcluster.objects.copies import ValueCopies
 from raftcluster.objects.rows import ObjectRows, Page
 
 _SHALLOW_CALLS: Final = 8
@@ -98,7 +99,7 @@ class Frame(ObjectRows):
     It rejects any operation that would wait. Used only on the tick thread.
     """
 
-    __slots__ = ("_calls", "_overflow", "has_snapshots", "pack_scalar")
+    __slots__ = ("_calls", "_overflow", "copies", "has_snapshots", "pack_scalar", "safe_functions")
 
     is_handle: ClassVar[bool] = False
     _is_command: ClassVar[bool] = True
@@ -109,6 +110,10 @@ class Frame(ObjectRows):
         """The function that packs the scalar values that commands store."""
         self.has_snapshots = False
         """Whether the catalog has enabled `snapshots.SNAPSHOT_ITERATION` for the running command."""
+        self.safe_functions: Mapping[Callable[..., Any], Callable[..., Any]] = {}
+        """The wrappers of `safe_calls`, by the function that each replaces. Empty until their feature is enabled."""
+        self.copies: ValueCopies | None = None
+        """The values that the running command has read or stored, or None if they are not watched."""
         # Stack of the nested method calls in progress, outermost first.
         self._calls: list[Function] = []
         # The error that aborts a runaway recursion. Stays set until the last recursive call has exited.
@@ -128,13 +133,21 @@ class Frame(ObjectRows):
         """
         with self.writable(method.name).savepoint() if method.is_command else nullcontext():
             self._begin_call(method)
+            copies = self.copies
+            earlier_copies = 0 if copies is None else copies.count
             try:
-                return method.function(owner, *arguments, **named)
-            except HOST_FAULTS as fault:
-                note_fault(fault)
+                result = self.safe_functions.get(method.function, method.function)(owner, *arguments, **named)
+            except BaseException as error:
+                if isinstance(error, HOST_FAULTS):
+                    note_fault(error)
+                if copies is not None:
+                    copies.forget_since(earlier_copies)
                 raise
             finally:
                 self._end_call()
+        if copies is not None and not method.is_command:
+            copies.accept_since(earlier_copies)
+        return result
 
     def _begin_call(self, method: Function) -> None:
         """Record the start of a call to `method`. Raise `RecursionError` if the stack is nearly full.

@@ -5,8 +5,7 @@ For an argument, that would mean silent data loss. A newer caller's field would 
 reset a field that it does not know about.
 
 The node may not have the caller's class, so a handle attaches a `Note` to each encoded record, describing what that
-class knows. The node uses the notes to check the arguments, and strips them before the command enters the log. A
-release 0.2 node ignores them like any unknown field.
+class knows. The node uses the notes to check the arguments, and strips them before the command enters the log.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -114,7 +113,7 @@ def _has_default(record: Encoding, name: str, plain: Value) -> bool:
 
 
 def _note_of(record: dict[str, Value]) -> Note | None:
-    """Return the note of an encoded record, or None if it has none, as when the caller runs release 0.2."""
+    """Return the note of an encoded record, or None if it has none, as in a call made without a handle."""
     match record.get(_NOTE):
         case [int(version), int(converted), list(spare), *_]:
             return Note(version, converted, spare)

@@ -1,7 +1,7 @@
 """Validation of a table's keys against their declared type, and their conversion to and from bytes (see `keys`).
 
-Strings, numbers and tuples of these need no declaration. Every other type does: release 0.2 rejects such a key in an
-untyped table, and all nodes must produce the same result for a command.
+Strings, numbers and tuples of these need no declaration. Every other type does: an untyped table rejects such a key,
+and must keep doing so, because a stored command has to produce the same result whenever it is applied.
 
 An enum member is stored as a number or a string if Python compares it as one. A flag is stored as its numeric value,
 and any other member as its name.

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.machine import Tables
 from raftcluster.objects.context import Context
-from raftcluster.objects.decorator_order import report_hidden_methods
+from raftcluster.objects.decorator_order import refuse_hidden_methods
 from raftcluster.objects.definition import Apply, Definition
 from raftcluster.objects.handle import Handle, ObjectHost
 from raftcluster.objects.random_numbers import Random
@@ -43,7 +43,7 @@ class Replicated:
     not know it.
     """
 
-    errors: ClassVar[Sequence[type[Rejected]]] = ()
+    errors: ClassVar[Sequence[type[RaftclusterError]]] = ()
     """The subclasses of `Rejected` that the methods raise. Each needs its own `code`.
 
     Callers receive a listed error as an instance of its class, with message, subject and remedy, but no other
@@ -82,7 +82,7 @@ class Replicated:
             frame = frame.f_back
         if frame is not None and frame.f_locals is not frame.f_globals:
             cls.__local_names__ = {**frame.f_locals}  # type: ignore[attr-defined]
-        report_hidden_methods(cls)
+        refuse_hidden_methods(cls)
         if upgrade is not None:
             cls.__upgrades__ = upgrade
         if name is not None:
@@ -160,7 +160,7 @@ class Replicated:
         def __getattr__(self, name: str) -> Any:
             if isinstance(self.__dict__.get("_context"), Handle) and not hasattr(type(self), name):
                 return twin_of(self, name)
-            # Raise the usual error. A command must fail as in release 0.2, and a property with its own error.
+            # Raise the usual error. A command's error is replicated, and a property may have its own.
             return object.__getattribute__(self, name)
 
         def __setattr__(self, name: str, value: Any) -> None:

@@ -8,6 +8,7 @@ All `Table`s of an object share four stored tables, in which each has a prefix: 
     changes   prefix + number            the packed [key, row or None], from the first watch of that table on
     facts     prefix                     the table's `rows._Counts`
               ".catalog"                 the `catalog.Catalog`
+              ".defaults " + prefix + N  the `recorded_defaults` for the table's rows of version N
               ".draws"                   the counter of `random_numbers`
 
 Times are milliseconds of cluster time. An expired row is hidden until a sweep removes it.

@@ -3,9 +3,9 @@
 An iteration reads the live table page by page, so that it costs only what it yields. A write to a key that it has
 yet to read saves the row that it replaces, and later pages are corrected from the saved rows.
 
-Releases before 0.8 do not correct the pages, and all nodes must produce the same result for a command. Every class
-therefore announces `SNAPSHOT_ITERATION` along with its commands and tables, and iterates as those releases do until the
-catalog enables it. The same entry enables the methods that release 0.8 has added to tables.
+Releases before 0.8 did not correct the pages, and the commands that they stored must keep their results. Every class
+therefore announces `SNAPSHOT_ITERATION` along with its commands and tables, and iterates as those releases did until
+the catalog enables it. The same entry enables the methods that release 0.8 has added to tables.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -21,7 +21,7 @@ from sortedcontainers import SortedList
 
 SNAPSHOT_ITERATION: Final = ".snapshot-iteration"
 SNAPSHOT_ITERATION_SIGNATURE: Final = "of raftcluster 0.8"
-"""The signature of `SNAPSHOT_ITERATION` in the catalog. An older node refuses to start and prints this string."""
+"""The signature of `SNAPSHOT_ITERATION` in the catalog. It is stored, so it must not change."""
 _COMPARED_ITERATIONS: Final = 16
 """Number of unfinished iterations above which saving a row costs less than comparing its key with their ranges."""
 

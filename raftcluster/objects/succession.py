@@ -21,7 +21,7 @@ from raftcluster.objects.keys import END
 from raftcluster.objects.row_format import HEAD, ROWS
 from raftcluster.objects.rows import table_prefix
 from raftcluster.objects.table_type import TableType
-from raftcluster.objects.type_changes import Fault, faults, table_types
+from raftcluster.objects.type_changes import Fault, faults, field_paths, table_types
 
 
 def check_readable(old: Definition, new: Definition) -> None:
@@ -49,7 +49,7 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
     """Check the latest version of a class against the earlier ones, unless it has already run on this data.
 
     The check therefore does not affect a cluster that has already migrated. Nor does it affect a host that joins the
-    cluster without any data.
+    cluster without any data. A table can be added within a version, so its name is checked when it first appears.
 
     Args:
         versions: The application's definitions of one object, by version. A migration has two.
@@ -57,11 +57,13 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
         tables: The object's stored tables.
 
     Raises:
-        Rejected: The latest version cannot read the stored data, or would drop data without declaring it.
+        Rejected: The latest version cannot read the stored data, would drop data without declaring it, or would find
+            the data of a dropped table or field again.
     """
     new = versions[max(versions)]
     catalog = Catalog.read(tables)
     announced = catalog.announced.get(node, {}).get(new.version)
+    _check_new_tables(new, catalog, announced or {}, tables)
     if new.version in catalog.enabled or (announced is not None and _own(announced) == _own(new.signatures)):
         return
     known = catalog.enabled or {version: each for own in catalog.announced.values() for version, each in own.items()}
@@ -79,6 +81,39 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
             misreadings = _misreadings(new, name, signature, version)
             if misreadings and version in _versions_of_rows(tables, name):
                 raise misreadings[0]
+            revived = _revived_fields(new, name, version, earlier)
+            if revived and version in _versions_of_rows(tables, name):
+                path = min(revived)
+                remedy = "give the new field the type Annotated[..., StoredAs(...)] with an unused name"
+                raise _reused(new, f"the field {path}", path, remedy)
+
+
+def _check_new_tables(new: Definition, catalog: Catalog, announced: Signatures, tables: ReadTables) -> None:
+    """Raise `Rejected` if `new` adds a table under whose name a dropped table still has rows."""
+    *older, running = [each for version, each in sorted(catalog.enabled.items()) if version <= new.version] or [{}]
+    for name in _by_stored_name(new):
+        was_dropped = name not in running and any(name in _table_signatures(each) for each in older)
+        if was_dropped and name not in announced and any(_versions_of_rows(tables, name)):
+            raise _reused(new, f"the table {name}", name, f'give the new table stored_as="{name}{new.version}"')
+
+
+def _revived_fields(new: Definition, name: str, version: int, earlier: Mapping[int, Signatures]) -> list[str]:
+    """Return the fields that `new` would read from a table's rows of `version`, though its predecessor lacks them."""
+    table = _by_stored_name(new).get(name)
+    previous = _table_signatures(earlier[max(earlier)]).get(name)
+    if table is None or previous is None or table.reader_of(version) is not table.reader_of(max(earlier)):
+        return []  # An upgrade function takes these rows in their own type.
+    _, stored_type = table_types(earlier[version][name])
+    _, previous_type = table_types(previous)
+    paths = (field_paths(stored_type) & field_paths(table.reader_of(version).text)) - field_paths(previous_type)
+    return [".".join((table.label, *each)) for each in paths]
+
+
+def _reused(new: Definition, what: str, subject: str, remedy: str) -> Rejected:
+    text = (
+        f"version {new.version} of {new.name} has {what}, whose name still holds data that an earlier version dropped"
+    )
+    return Rejected(text, subject=subject, remedy=remedy)
 
 
 def _losses(new: Definition, name: str, signature: str, version: int) -> list[Rejected]:

@@ -25,12 +25,13 @@ from collections.abc import Callable, Mapping
 
 from raftcluster.codec import Value, plain_copy
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.error_classes import NOT_ENABLED
 from raftcluster.internal.host import PinnedCommand, Proposal
 from raftcluster.internal.waiting.lines import NotRepeatable
 from raftcluster.objects.batch_command import batch_command, calls_in, is_batch, method_of
 from raftcluster.objects.caller_types import unpack_types
 from raftcluster.objects.catalog import Catalog
-from raftcluster.objects.definition import NOT_ENABLED, Definition
+from raftcluster.objects.definition import Definition
 from raftcluster.objects.fit import Misfit
 
 
@@ -111,7 +112,7 @@ class SwitchGuard:
         if request_id is None or name not in definition.returned_tables:
             return proposal
         if caller is None and self._oldest is not self._latest:
-            return proposal  # A release 0.3 worker does not report which of the two versions it has.
+            return proposal  # A call made without a handle does not say which of the two versions it expects.
         caller_types = unpack_types(caller or definition.types[name])
         last_old_version = self._last_converted(name, definition, caller_types.tables)
         if not last_old_version:

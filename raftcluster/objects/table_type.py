@@ -6,14 +6,20 @@ This module is pure: it uses no clock and does no input or output.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.machines.confinement import has_safe_defaults
+from raftcluster.machine import ReadTables
+from raftcluster.objects.copies import freezer_of
 from raftcluster.objects.encoding import Encoding, Mismatch, Scope, encoding_of
 from raftcluster.objects.key_type import keys_of
 from raftcluster.objects.keys import END, encode_key
+from raftcluster.objects.recorded_defaults import complete_value
+from raftcluster.objects.round_trips import checking_encoder
 from raftcluster.objects.row_format import HEAD, KEY_BYTES, VALUE_IN_ROW
 from raftcluster.objects.rows import table_prefix
 
@@ -58,6 +64,9 @@ class TableType:
         self._version = version
         self._keys = keys_of(encoding_of(key, scope))
         self._value = encoding_of(value, scope)
+        self._encode = checking_encoder(self._value)
+        self.freeze = freezer_of(self._value)
+        """The function with which `copies` notices a change of a value, or None if the values are immutable."""
         if not all(type(each) is int and 0 < each < version for each in upgrades):
             raise Mismatch(f"upgrade= names a version that is not below {version}", "raise version= of the class")
         self._upgrades = [
@@ -68,6 +77,13 @@ class TableType:
         """The last version of the class whose rows an upgrade converts, or 0."""
         self.decoded = [self._value, *(each.old for each in self._upgrades)]
         """The encodings used to decode rows: one for the value type, and one for the old type of each upgrade."""
+        # For each upgrade whose result may contain a set, by its last version, the encoding of that result.
+        results = [*self.decoded[2:], self._value]
+        self._results_with_sets = {
+            upgrade.last_version: result
+            for upgrade, result in zip(self._upgrades, results, strict=False)
+            if any(each.form in ("set", "frozenset") for each in result.walk())
+        }
         # Types of stored values that need no conversion.
         self._scalars = frozenset[type]() if upgrades else self._value.scalars
         self.scalar = next((each for each in self._scalars if self._value is encoding_of(each, scope)), None)
@@ -128,23 +144,29 @@ class TableType:
     def to_row(self, value: object, expiry: int) -> bytes:
         """Return the stored row for a value. `expiry` is in milliseconds of cluster time, and 0 means never."""
         try:
-            packed = pack(self._value.encode(value))
+            packed = pack(self._encode(value))
         except Mismatch as error:
-            raise self._rejected(f"a value of {self.name}: {error}", "pass a value of the table's type") from None
+            remedy = error.remedy or "pass a value of the table's type"
+            raise self._rejected(f"a value of {self.name}: {error}", remedy) from None
         if len(packed) > self.max_bytes:
             text = f"a value of {self.name} is longer than {self.max_bytes} bytes"
             raise self._rejected(text, "divide it among several rows")
         return HEAD.pack(expiry, self._version, expiry) + packed
 
-    def from_row(self, row: bytes) -> Any:
-        """Return the value of a stored row, converted by all upgrades since the version that wrote it."""
+    def from_row(self, row: bytes, tables: ReadTables | None = None) -> Any:
+        """Return the value of a stored row, converted by all upgrades since the version that wrote it.
+
+        `tables` has the `recorded_defaults`. It is None at a handle, whose node has added them to the row.
+        """
         plain = unpack(row[VALUE_IN_ROW])
         if type(plain) in self._scalars:
             return plain
+        _, row_version, _ = HEAD.unpack_from(row)
+        if row_version < self._version and tables is not None:
+            complete_value(tables, self.prefix, row_version, plain)
         try:
             if not self._upgrades:
                 return self._value.decode(plain)
-            _, row_version, _ = HEAD.unpack_from(row)
             upgrades = [each for each in self._upgrades if row_version <= each.last_version]
             encoding = upgrades[0].old if upgrades else self._value
             value = encoding.decode(plain)
@@ -152,6 +174,10 @@ class TableType:
             raise self._unreadable(row, error) from None
         for upgrade in upgrades:
             value = upgrade.convert(value)
+            result = self._results_with_sets.get(upgrade.last_version)
+            if result is not None and has_safe_defaults():
+                with suppress(Mismatch):  # A value of the wrong type is refused only when it is stored or returned.
+                    value = result.decode(result.encode(value))  # This orders the sets that the function has built.
         return value
 
     def _unreadable(self, row: bytes, error: Mismatch) -> Rejected:

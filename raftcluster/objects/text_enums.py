@@ -1,9 +1,9 @@
 """Detection of classes that use an enum with string members, such as a `StrEnum`.
 
-Release 0.2 can encode such a member but not decode it, so it rejects any command that receives or reads one. All nodes
-must produce the same result for a command. A class that uses such an enum therefore announces `TEXT_ENUMS` along with
-its commands and tables. The affected commands keep failing as in release 0.2 until the catalog enables `TEXT_ENUMS`.
-Reads and handles decode these enums right away.
+Release 0.2 could encode such a member but not decode it, so it rejected any command that received or read one. A stored
+command must keep its result. A class that uses such an enum therefore announces `TEXT_ENUMS` along with its commands
+and tables. The affected commands keep failing as in release 0.2 until the catalog enables `TEXT_ENUMS`. Reads and
+handles decode these enums right away.
 
 This module is pure: it uses no clock and does no input or output.
 """

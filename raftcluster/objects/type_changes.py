@@ -63,6 +63,21 @@ def table_types(signature: str) -> tuple[str, str]:
     return key, ", ".join(value)
 
 
+def field_paths(text: str) -> set[tuple[str, ...]]:
+    """Return the paths of all fields within the type that `text` describes, in the form of `Fault.fields`."""
+    paths = set()
+    enclosing: list[str] = []
+    for match in re.finditer(rf"{_QUOTED}|(\w+): |[{{}}]", text):
+        if match[0] == "{":
+            enclosing.append("")
+        elif match[0] == "}":
+            enclosing.pop()
+        elif match[1]:
+            enclosing[-1] = match[1]
+            paths.add(tuple(enclosing))
+    return paths
+
+
 def _faults_of_option(old: str, new: Encoding) -> list[Fault]:
     """Return the faults of reading the non-union type `old` with whichever union member of `new` fits it best."""
     found = [_compare(old, option) for option in _options(new)]

@@ -12,8 +12,9 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement, Catalog
-from raftcluster.objects.definition import ANNOUNCE, SWEEP, Definition
+from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement, Catalog, Signatures
+from raftcluster.objects.definition import ANNOUNCE, DEFAULTS, SWEEP, Definition
+from raftcluster.objects.recorded_defaults import FIELD_DEFAULTS, FieldDefault, unrecorded
 from raftcluster.objects.rows import ObjectRows
 from raftcluster.objects.screening import Screening
 
@@ -44,6 +45,7 @@ class ObjectUpkeep(Background):
         schemas: Callable[[], Mapping[str, int]],
         members: ReadMembers,
         is_leader: Callable[[], bool],
+        has_safe_defaults: Callable[[], bool],
     ) -> None:
         """Set up the thread without starting it. `start` does that.
 
@@ -53,6 +55,7 @@ class ObjectUpkeep(Background):
             schemas: Returns the schemas of the currently running state machines, by name.
             members: Reads the cluster's members.
             is_leader: Returns whether this node is the leader.
+            has_safe_defaults: Returns whether the cluster has enabled the feature `raftcluster.safe-defaults`.
         """
         super().__init__("objects", is_needed=bool(definitions))
         # Set if membership may have changed since the last step.
@@ -64,6 +67,7 @@ class ObjectUpkeep(Background):
         self._schemas = schemas
         self._members = members
         self._is_leader = is_leader
+        self._has_safe_defaults = has_safe_defaults
         # Screenings by object name. A host without a log needs none.
         self._screenings: dict[str, Screening] = {}
         # Objects whose running version had not been announced by every member when their catalog was last read.
@@ -154,7 +158,9 @@ class ObjectUpkeep(Background):
         else:
             self._incomplete.add(name)
         versions = {version: definition.signatures for version, definition in self._definitions[name].items()}
-        if catalog.announced.get(self._host.id) == versions:
+        defaults = self._unrecorded_defaults(name, {**versions, **catalog.enabled})
+        has_due_defaults = any(each.version in catalog.enabled for each in defaults)
+        if catalog.announced.get(self._host.id) == versions and not has_due_defaults:
             if defers_to_leader and not self._is_leader():
                 return
             members, _ = self._members("local")  # A local read suffices for the usual case of no change.
@@ -162,7 +168,16 @@ class ObjectUpkeep(Background):
                 return
         members, revision = self._members("linearizable")
         announcement = Announcement(self._host.id, versions, members, revision)
-        self._host.propose(name, [ANNOUNCE, ANNOUNCEMENT.encode(announcement)])
+        extra = {DEFAULTS: FIELD_DEFAULTS.encode(defaults)} if defaults else {}
+        self._host.propose(name, [ANNOUNCE, ANNOUNCEMENT.encode(announcement) | extra])
+
+    def _unrecorded_defaults(self, name: str, versions: Mapping[int, Signatures]) -> list[FieldDefault]:
+        """Return this node's defaults for the rows of `versions`, as far as the cluster has yet to record them."""
+        if not self._has_safe_defaults():
+            return []
+        definitions = sorted(self._definitions[name].items())
+        defaults = [each for _, definition in definitions for each in definition.field_defaults(versions)]
+        return self._host.query(name, lambda tables, _: unrecorded(tables, defaults)) if defaults else []
 
     def _sweep(self, name: str) -> None:
         is_due = self._is_leader() and self._host.query(name, lambda tables, now: ObjectRows(tables, now).due(1))

@@ -10,13 +10,14 @@ import builtins
 import os
 import threading
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftcluster.calls.call import Call
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.items import Items
 from raftcluster.calls.node_client import ANSWER_SECONDS
 from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.results import (
     AuditedDict,
     BackupScheduleDict,
@@ -33,6 +34,7 @@ from raftcluster.calls.socket_path import CONTROL, socket_at
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
+from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.server.access import choose_socket
 from raftcluster.server.status_api import StatusApi
@@ -79,22 +81,22 @@ def _replace(node: CoreNode, *, old: str, new: str, ttl_s: float = HOUR, **optio
 def _is_following(node: CoreNode, *, name: str) -> bool:
     node_id = node.members.get(name).node_id
     status = next((row["status"] for row in node.overview()["members"] if row["id"] == node_id), None)
-    age = status.get("state_age") if status else None
+    age = status["state_age"] if status else None
     return age is not None and age <= limits.LINK_IDLE_SECONDS
 
 
 def _invitation(node: CoreNode, name: str, token: object) -> Value:
     own = node.members.get(node.id)
     invitation = {"name": name, "token": str(token), "host": own.host, "port": own.port}
-    return {**invitation, "needs_app": True} if node.has_app else invitation
+    return {**invitation, "needs_app": True} if internals(node).has_app else invitation
 
 
-def _backup(node: CoreNode, *, local: bool = False, with_mail: bool = False) -> Items:
-    return Items(node.backup_content(consistency="local" if local else "linearizable", with_mail=with_mail))
+def _backup(node: CoreNode, *, local: bool = False, with_mail: bool = True) -> Items:
+    return Items(internals(node).backup_content(consistency="local" if local else "linearizable", with_mail=with_mail))
 
 
 def _verify(node: CoreNode, *, deadline: float) -> Items:
-    steps = node.verification(deadline=deadline)
+    steps = internals(node).verification_steps(deadline)
     return Items(steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()})
 
 
@@ -222,7 +224,7 @@ class RemoteBackups(ApiPart):
 
     @CALLS.declared("backups.schedule")
     def schedule(
-        self, folder: str, *, every: float | str = 24 * HOUR, keep: int = 7, with_mail: bool = False
+        self, folder: str, *, every: float | str = 24 * HOUR, keep: int = 7, with_mail: bool = True
     ) -> BackupScheduleDict:
         """Schedule regular backups on the node.
 
@@ -290,6 +292,12 @@ class RemoteCerts(ApiPart):
         """Admit the host that created the request file, as a voter or an observer. Return its certificate bundle."""
 
 
+class RemoteTeardownInternals(NamedTuple):
+    """The private call of `RemoteTeardown` that the command line makes."""
+
+    destroy_this_host: Callable[..., str]
+
+
 class RemoteTeardown(ApiPart):
     """`Node.teardown` in another process."""
 
@@ -301,8 +309,8 @@ class RemoteTeardown(ApiPart):
     def progress(self) -> TeardownProgressDict:
         """Return the progress of `destroy`."""
 
-    @CALLS.declared("teardown.destroy_this_host")
-    def destroy_this_host(
+    @CALLS.declared("teardown.destroy_this_host", part=lambda node: internals(node).destruction)
+    def _destroy_this_host(
         self, confirm: str, *, keep_software: bool = False, dry_run: bool = False, reason: str = "", author: str = ""
     ) -> str:
         """Start tearing down only this node, and return the id of the event. A working member refuses the call.
@@ -310,18 +318,41 @@ class RemoteTeardown(ApiPart):
         With `dry_run`, only check that the node is not a working member, and return "".
         """
 
+    @property
+    def _internals(self) -> RemoteTeardownInternals:
+        return RemoteTeardownInternals(self._destroy_this_host)
+
+
+class _ControlClient(StreamClient):
+    """Makes each call on its own connection to the control socket."""
+
+    def connection(self) -> NodeConnection:
+        """Return a new connection. Each call has its own, so that the call ends when the client exits."""
+        return NodeConnection(choose_socket(socket_at(self._socket_path, CONTROL)), reconnects=False)
+
+    def release(self, connection: NodeConnection) -> None:
+        """Close the connection of a finished call."""
+        connection.drop()
+
+    def patience(self, seconds: float | None = None) -> float:
+        """Return how long a call waits for the node to be reachable, which is the call's entire timeout.
+
+        No shorter limit is needed, because connecting fails immediately if no node is running.
+        """
+        return ANSWER_SECONDS if seconds is None else seconds
+
 
 class ClusterClient(StatusApi):
     """The part of `Client` that manages the cluster itself. Each call uses its own connection."""
 
     def __init__(self, path: str | os.PathLike[str], *, timeout: float = ANSWER_SECONDS) -> None:
-        super().__init__(path, timeout)
-        self.know(CALLS)
-        self.members = RemoteMembers(self)
-        self.tokens = RemoteTokens(self)
-        self.backups = RemoteBackups(self)
-        self.certs = RemoteCerts(self)
-        self.teardown = RemoteTeardown(self)
+        super().__init__(_ControlClient(path, timeout))
+        self._client.know(CALLS)
+        self.members = RemoteMembers(self._client)
+        self.tokens = RemoteTokens(self._client)
+        self.backups = RemoteBackups(self._client)
+        self.certs = RemoteCerts(self._client)
+        self.teardown = RemoteTeardown(self._client)
 
     @CALLS.declared("audit", right="change")
     def audit(self, limit: int = 100) -> list[AuditedDict]:
@@ -348,7 +379,7 @@ class ClusterClient(StatusApi):
     ) -> str:
         """Start destroying the cluster named `confirm`. Return the id of the event that every node records."""
 
-    @CALLS.declared("bury")
+    @CALLS.declared("bury", part=internals)
     def bury(self, tombstone: bytes) -> str:
         """Tear the node down, given a tombstone that proves that its cluster was destroyed. Return the event's id."""
 
@@ -382,21 +413,6 @@ class ClusterClient(StatusApi):
             raise FrameError("the node's answer has no report", subject=self.path)
         return report  # type: ignore[no-any-return]
 
-    def connection(self) -> NodeConnection:
-        """Return a new connection. Each call has its own, so that the call ends when the client exits."""
-        return NodeConnection(choose_socket(socket_at(self._socket_path, CONTROL)), reconnects=False)
 
-    def release(self, connection: NodeConnection) -> None:
-        """Close the connection of a finished call."""
-        connection.drop()
-
-    def patience(self, seconds: float | None = None) -> float:
-        """Return how long a call waits for the node to be reachable, which is the call's entire timeout.
-
-        No shorter limit is needed, because connecting fails immediately if no node is running.
-        """
-        return ANSWER_SECONDS if seconds is None else seconds
-
-
-CALLS.add(Call("backup", run=_backup, workers=False, is_stream=True))
-CALLS.add(Call("verify", run=_verify, workers=False, right="change", is_stream=True))
+CALLS.add(SocketCall("backup", run=_backup, workers=False, is_stream=True))
+CALLS.add(SocketCall("verify", run=_verify, workers=False, right="change", is_stream=True))

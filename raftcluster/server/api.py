@@ -5,14 +5,13 @@ The calls that only administrators can make are in `admin` and `core_client`.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from raftcluster.calls.call import Call, Resumption
+from raftcluster.calls.call import Resumption, SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_lines import CHANGES, RemoteLines
@@ -25,6 +24,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.host import Completion, Consistency
 from raftcluster.internal.plain_arguments import refuse_timedelta
+from raftcluster.internal.private import internals
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.leaders import Leaders
 from raftcluster.internal.waiting.lines import Lines
@@ -38,6 +38,7 @@ from raftcluster.server.status_api import StatusApi
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
+    from raftcluster.objects.api import Objects
 
 T = TypeVar("T")
 
@@ -58,8 +59,12 @@ The lease machine is not listed, because workers send commands to it and read it
 """
 
 
+def _objects(node: CoreNode) -> Objects:
+    return internals(node).objects
+
+
 def _is_private(node: CoreNode, machine: str) -> bool:
-    return machine in _PRIVATE_MACHINES or machine in node.extensions.private_machines
+    return machine in _PRIVATE_MACHINES or machine in internals(node).extensions.private_machines
 
 
 def _propose(
@@ -71,10 +76,11 @@ def _propose(
     """
     if _is_private(node, machine):
         raise Rejected(f"{machine} does not accept commands from workers", subject=machine, remedy="use its methods")
-    if caller is not None and (proposer := node.objects.proposer(machine, caller)):
-        node.objects.check_command(machine, command)
-        return partial(proposer.submit, machine, command, deadline=deadline)
-    return partial(node.submit, machine, command, deadline=deadline)
+    objects = _objects(node)
+    objects.check_command(machine, command)
+    # `Node.submit` would take an id that the worker has drawn for one that its caller chose.
+    proposer = None if caller is None else objects.proposer(machine, caller)
+    return partial((proposer or objects.runtime).submit, machine, command, deadline=deadline)
 
 
 def _rows(
@@ -160,7 +166,7 @@ def _least_packed_size(found: Value) -> int:
 
 def _changes(node: CoreNode, *, machine: str) -> AsyncIteration[bool]:
     """Stream change notifications for the leases or an object to a worker's `RemoteLines`."""
-    lines: Lines = node.lease.lines if machine == lease.NAME else node.objects.lines(machine)
+    lines: Lines = internals(node.lease).lines if machine == lease.NAME else _objects(node).lines(machine)
     return lines.awatch()
 
 
@@ -171,11 +177,13 @@ def _metrics(node: CoreNode) -> Value:
     return read_metrics(node, node.status())
 
 
-METRICS: Final = CALLS.add(Call("status.metrics", api=_metrics, run=_metrics, right="read", is_brief=True))
-CALLS.add(Call(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
-CALLS.add(Call("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True))
-CALLS.add(Call("propose", api=_propose, run=_propose))
-QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows))
+METRICS: Final = CALLS.add(SocketCall("status.metrics", api=_metrics, run=_metrics, right="read", is_brief=True))
+CALLS.add(SocketCall(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
+CALLS.add(
+    SocketCall("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True)
+)
+CALLS.add(SocketCall("propose", api=_propose, run=_propose))
+QUERY: Final = CALLS.add(SocketCall("query", api=_rows, run=_rows, run_in_loop=_arows))
 
 
 class RemoteProposer:
@@ -253,17 +261,21 @@ class _ObjectsSignatures(Protocol):
 
 
 class RemoteObjects(ApiPart):
-    """`Node.objects` in another process."""
+    """The node's `Objects`, in another process."""
 
     read, aread = CALLS.call(
-        "objects.read", _ObjectsSignatures.read, run_in_loop=lambda node, **given: node.objects.aread(**given)
+        "objects.read",
+        _ObjectsSignatures.read,
+        part=_objects,
+        run_in_loop=lambda node, **given: _objects(node).aread(**given),
     )
     watch, awatch = CALLS.stream(
         "objects.watch",
         _ObjectsSignatures.watch,
+        part=_objects,
         yields=Returns[Value],
         resumption=Resumption("number"),
-        run_in_loop=lambda node, **given: node.objects.awatch(**given),
+        run_in_loop=lambda node, **given: _objects(node).awatch(**given),
     )
 
     def __init__(self, client: StreamClient) -> None:
@@ -292,19 +304,19 @@ class RemoteObjects(ApiPart):
 class NodeApi(StatusApi):
     """The node's API for another process: the common base of `Client` and `Worker`."""
 
-    def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
-        super().__init__(path, timeout)
-        self.know(*SHARED_TABLES)
-        self.config = config.RemoteConfig(self)
-        self.notifications = notifications.RemoteNotifications(self)
-        self.objects = RemoteObjects(self)
+    def __init__(self, client: StreamClient) -> None:
+        super().__init__(client)
+        self._client.know(*SHARED_TABLES)
+        self.config = config.RemoteConfig(self._client)
+        self.notifications = notifications.RemoteNotifications(self._client)
+        self._objects = RemoteObjects(self._client)
 
     def query(
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],
         *,
-        consistency: Consistency = "local",
+        consistency: Consistency = "linearizable",
         deadline: float = limits.CALL_SECONDS,
     ) -> T:
         """Read the tables of one of the application's own state machines, as `Node.query` does.
@@ -329,17 +341,17 @@ class NodeApi(StatusApi):
         machine: str,
         read: Callable[[ReadTables, int], T],
         *,
-        consistency: Consistency = "local",
+        consistency: Consistency = "linearizable",
         deadline: float = limits.CALL_SECONDS,
     ) -> T:
         """The asyncio version of `query`. `read` runs in the event loop."""
         check_deadline(deadline)
 
         async def call(method: str, **arguments: Value) -> Value:
-            return await self._await_result(self.outgoing(method, arguments, None))
+            return await self._client.await_result(self._client.outgoing(method, arguments, None))
 
         # All calls of the query share one slot, so that they do not spend its deadline queuing behind other reads.
-        async with self._call_slots.take(is_local=consistency == "local", deadline=deadline) as left:
+        async with self._client.call_slots.take(is_local=consistency == "local", deadline=deadline) as left:
             return await _query(call, machine, read, consistency, left)
 
 

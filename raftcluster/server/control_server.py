@@ -13,7 +13,6 @@ from raftcluster.calls.call import Right
 from raftcluster.calls.protocol import CallRequest
 from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege, NotRunning
-from raftcluster.internal import limits
 from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.server import access, admin
 from raftcluster.server.call_server import CallServer, OfferedCall, offered_calls, user_name
@@ -26,11 +25,10 @@ if TYPE_CHECKING:
 class ControlServer(CallServer):
     """The control socket, for administrators: the node's owner and root. `Client` is the client side."""
 
-    speaks_first = False
-    frame_bytes = limits.FRAME_BYTES
-    streams = 16
+    _speaks_first = False
+    _max_streams = 16
     connections = 64
-    threads = 8
+    _threads_per_queue = 8
     _can_streams_wait = False  # An administrator's streams are long-lived, so excess ones are refused immediately.
 
     def __init__(
@@ -74,7 +72,7 @@ class GroupServer(ControlServer):
         await super()._open(loop)
         self._directory.chmod(grant)
 
-    def author(self, connection: ClientConnection) -> str:
+    def _author(self, connection: ClientConnection) -> str:
         """Return the name of the client's user, as identified by the kernel."""
         return user_name(connection.user)
 
@@ -85,7 +83,7 @@ class GroupServer(ControlServer):
         return name in self._calls and self._calls[name].call.is_open_to(self._right)
 
     def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
-        return self.author(connection)
+        return self._author(connection)
 
     def _find(self, message: CallRequest) -> OfferedCall:
         offered = super()._find(message)
@@ -111,7 +109,7 @@ class WaitingServer(CallServer):
     the node see the same error and exit code as they would without a socket.
     """
 
-    speaks_first = False
+    _speaks_first = False
 
     def __init__(self, path: Path, waiting: Callable[[], Waiting], group: str | int | None = None) -> None:
         """Set up the server. `group` (a name or an id) may connect in addition to the owner and root."""
@@ -126,10 +124,10 @@ class WaitingServer(CallServer):
             directory = Path(self.path).parent
             directory.chmod(directory.stat().st_mode | 0o011)
 
-    def facts(self) -> dict[str, Value]:
+    def _facts(self) -> dict[str, Value]:
         """Return no facts, since there is no node."""
         return {}
 
-    def refusal(self, connection: ClientConnection) -> NotRunning:
+    def _reason_to_refuse(self, connection: ClientConnection) -> NotRunning:
         """Return the error that explains what the host is waiting for."""
         return NotRunning(f"this host has no node yet, and is {self._waiting().text}", subject=self.path)

@@ -26,8 +26,8 @@ class CoreClient(ClusterClient, NodeApi):
 
     def __init__(self, path: str | os.PathLike[str], *, timeout: float = ANSWER_SECONDS) -> None:
         super().__init__(path, timeout=timeout)
-        self.know(CALLS)
-        self.lease = RemoteLeases(self)
+        self._client.know(CALLS)
+        self.lease = RemoteLeases(self._client)
 
     @CALLS.declared("web.token", web_tokens.issue)
     @draws_one_id
@@ -45,11 +45,11 @@ class CoreClient(ClusterClient, NodeApi):
 
         Returns:
             The secret `token`, and when it `expires`, in seconds since the epoch or None for never. A help desk token
-            also has an `id`. If the cluster could not store it, for lack of a quorum or because of a storage error, it
-            has no `id` and only this node accepts it.
+            also has an `id`.
 
         Raises:
             Rejected: An argument is invalid, or `desk` is given in a cluster without mail.
+            Unavailable, OutcomeUnknown: The cluster did not confirm that it has stored a help desk token.
         """
 
     @CALLS.declared("web.revoke", web_tokens.revoke)
@@ -61,8 +61,11 @@ class CoreClient(ClusterClient, NodeApi):
             author: Who withdrew the links, for the audit trail.
 
         Returns:
-            The number of withdrawn `links`, or None without a quorum. In that case this node refuses the links
-            immediately, but the other members accept them until the call is retried with a quorum.
+            The number of withdrawn `links`.
+
+        Raises:
+            Incomplete: There is no quorum. This node refuses all tokens and links, but the other members accept the
+                links until the call is repeated with a quorum.
         """
 
     @CALLS.declared("web.links", links.listed, right="change")

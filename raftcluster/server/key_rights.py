@@ -27,6 +27,7 @@ from raftcluster.config.prefix_copy import CopyPosition, Update
 from raftcluster.config.rules import shared_key
 from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.arguments import to_count
+from raftcluster.internal.private import internals
 from raftcluster.internal.waiting.aio import AsyncIteration
 
 Action = Literal["read", "set", "delete"]
@@ -126,7 +127,7 @@ class RestrictedConfig:
         self.verify = config.verify
         self.schemas = config.schemas
         self.reports = config.reports
-        self.worker_problems = config.worker_problems
+        self._internals = internals(config)
 
     # ---- Changes
 

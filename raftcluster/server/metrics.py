@@ -7,6 +7,7 @@ from itertools import accumulate, chain
 from typing import Any, Literal
 
 from raftcluster.extension import Histogram
+from raftcluster.internal.private import internals
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web.readiness import unready_reason
@@ -29,7 +30,7 @@ def read_metrics(node: CoreNode, status: NodeStatus) -> list[Family]:
 
 
 def _of_node(node: CoreNode, status: NodeStatus) -> Iterator[Family]:
-    disk = node.disk.space
+    disk = internals(node).disk.space
     product = {row["product"]: 1 for row in status["members"] if row["id"] == status["id"]}
     health = NodeHealth.from_status(status)
     alarms = {(each.code, each.subject, each.level): 1 for each in health.alarms}
@@ -97,10 +98,8 @@ def _of_members(status: NodeStatus) -> Iterator[Family]:
 
 
 def _of_components(node: CoreNode) -> Iterator[Family]:
-    core = node._replication.histograms()  # noqa: SLF001 - A public name of a node would be released API.
-    # An application's extension may have used one of these names before the core did, and then keeps it.
-    by_name = {each.name: each for each in [*core, *node.extensions.metrics()]}
-    for each in by_name.values():
+    core = internals(node).replication.histograms()
+    for each in [*core, *internals(node).extensions.metrics(taken=[histogram.name for histogram in core])]:
         if isinstance(each, Histogram):
             yield _histogram(each)
         else:

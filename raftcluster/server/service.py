@@ -16,9 +16,12 @@ from raftcluster.calls.call import Right
 from raftcluster.calls.socket_path import CONTROL
 from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
-from raftcluster.internal.system import malloc, volumes
+from raftcluster.internal.private import internals
+from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.system import malloc
+from raftcluster.internal.system.directory_owner import check_may_run_node
 from raftcluster.internal.system.install_advice import extra_remedy
+from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
@@ -36,7 +39,7 @@ from raftcluster.status import NodeStatus, OptionalStatus
 if TYPE_CHECKING:
     from raftcluster.server.web.server import WebServer
 
-log = get_logger("raftcluster.service")
+log = get_queued_logger("raftcluster.service")
 
 NodeT = TypeVar("NodeT", bound=CoreNode)
 
@@ -117,7 +120,7 @@ class CoreService(Stoppable, Generic[NodeT]):
             raise Unavailable("stopped before the cluster was formed", subject=str(self._path))
         if self._roster is not None:
             self._mark.write()
-        with queued_logging(), ExitStack() as starting:
+        with ExitStack() as starting:
             if self._is_dedicated:
                 raise_file_limit()
                 malloc.lean()
@@ -128,17 +131,16 @@ class CoreService(Stoppable, Generic[NodeT]):
             vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
             self.node = self._open_node()
             starting.callback(self.node.close)
-            _warn_about_volume(self._path)
-            with self.node.supervision.adopting():
+            with internals(self.node).supervision.adopting():
                 if self._is_dedicated:
                     trimmer = malloc.Trimmer()
                     trimmer.start()
                     starting.callback(trimmer.close)
                 self._start_servers(starting, probes)
-                for extension in self.node.extensions:
+                for extension in internals(self.node).extensions:
                     starting.enter_context(extension.serving(self._wait_for_quorum))
             # An administrator may stop another member once this service has started, so this node must vote by then.
-            self.node.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
+            internals(self.node).own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
             self._is_started = True
             if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
@@ -152,9 +154,8 @@ class CoreService(Stoppable, Generic[NodeT]):
         # In a forked child, everything belongs to the parent. At interpreter exit, the threads needed for closing have
         # already been stopped.
         if os.getpid() == self._pid and not sys.is_finalizing():
-            with queued_logging():  # A hung handler must not keep the node from stopping.
-                log.info("stopping")
-                self._running.close()
+            log.info("stopping")
+            self._running.close()
             if self._is_started and self.node.failure is None:  # A second start in this process may have left a note.
                 forget_failure(self._path)
 
@@ -168,7 +169,12 @@ class CoreService(Stoppable, Generic[NodeT]):
         Returns:
             False if `stop` ended the wait, and otherwise True. Without a `roster`, or if the directory is not empty,
             the call returns True immediately.
+
+        Raises:
+            Refusal: The directory is another user's, or no node may be created from this directory or this secret.
         """
+        check_may_run_node(self._path)
+        fill_closed_streams()  # The servers that answer in the meantime are closed while the node runs.
         if self._roster is None or not is_empty(self._path):
             return True
 
@@ -262,21 +268,6 @@ class CoreService(Stoppable, Generic[NodeT]):
         if self._web is not None:
             added["web"] = self._web.facts()
         return added
-
-
-def _warn_about_volume(path: Path) -> None:
-    """Log a warning if the volume of the data directory `path` cannot keep the node's data.
-
-    Trials and tests run on such volumes on purpose, so this is neither a refusal nor an alarm. A plain `Node` stays
-    silent, because scripts and tests open one in a temporary folder, which many systems keep in memory.
-    """
-    if storage := volumes.unfit_storage(*volumes.filesystem_of(path)):
-        log.warning(
-            "%s is on %s, so this node can lose changes that it has acknowledged; unless this is a trial, "
-            "stop the node, and move the directory to a local disk (in a container, to a persistent volume)",
-            path,
-            storage,
-        )
 
 
 @contextmanager

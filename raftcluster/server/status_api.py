@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from typing import Final
 
 from raftcluster.calls.call_table import CallTable
+from raftcluster.calls.client_base import ClientBase
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.status import NodeStatus
@@ -13,12 +13,12 @@ from raftcluster.status import NodeStatus
 CALLS: Final = CallTable()
 
 
-class StatusApi(StreamClient):
+class StatusApi(ClientBase):
     """A client that can ask for the node's status."""
 
-    def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
-        super().__init__(path, timeout)
-        self.know(CALLS)
+    def __init__(self, client: StreamClient) -> None:
+        super().__init__(client)
+        self._client.know(CALLS)
 
     @CALLS.declared("status", workers=True, right="read")
     def status(self) -> NodeStatus:

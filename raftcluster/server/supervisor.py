@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import os
 
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.transport import sockets
 
-log = get_logger("raftcluster.service")
+log = get_queued_logger("raftcluster.service")
 
 
 class Supervisor:

@@ -13,7 +13,7 @@ from raftcluster.verification.report import DIFFERENT, VerificationReport
 
 REMEDY = (
     "A command must depend on its arguments, the tables and cluster time alone: look for a clock, a random number, "
-    "a global or an attribute that changes, a file, local time, `hash`, or the order of a set."
+    "a global or an attribute that changes, a file, local time, `hash`, or the order of a set that the command builds."
 )
 
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
 from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.assembly.operations import join
 from raftcluster.consensus.ports import Timing
-from raftcluster.errors import DataVersion, Excluded, OutcomeUnknown, Rejected, Removed, Unavailable
+from raftcluster.errors import DataVersion, Excluded, OutcomeUnknown, Refusal, Rejected, Removed, Unavailable
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal import limits
@@ -26,7 +26,7 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.closing import closed_on_error
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.private import internals
 from raftcluster.internal.system.file_status import exists
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import creation
@@ -131,9 +131,7 @@ class Cluster:
             self._directory = self._temporary if directory is None else Path(directory)
             self._ports = self._reserve_ports(size)
             self._undo.callback(self._close_nodes)
-            with process_queue().testing():  # The many records of forming must not use up the time of the test.
-                self._form()
-            self._undo.enter_context(process_queue().testing())
+            self._form()
 
     def __repr__(self) -> str:
         return f"<Cluster: {len(self._nodes)} of {len(self._machines)} nodes running>"
@@ -248,7 +246,7 @@ class Cluster:
                 sides[number] = side
         self._sides = sides
         for node in self._healthy().values():
-            node.mesh.recheck()
+            internals(node).mesh.recheck()
         self._wait(self._is_partitioned, "the links between the groups to close")
         self._wait_for_majority()
 
@@ -308,7 +306,9 @@ class Cluster:
             raise ReplicasDiffer([*exclusions(map(self.path, range(len(self)))), *excluded])
         if leader is not None:
             report = self._wait(partial(self[leader].verify, deadline=TESTING_SECONDS), "the comparison")
-            of_extensions = [machine for extension in self[leader].extensions for machine in extension.machines]
+            of_extensions = [
+                machine for extension in internals(self[leader]).extensions for machine in extension.machines
+            ]
             program = [*self._program(leader), *of_extensions]
             machines = [each.latest if isinstance(each, Migration) else each for each in program]
             if found := differences(report, [each.name for each in machines if isinstance(each, Replicated)]):
@@ -361,7 +361,7 @@ class Cluster:
             self._wait(self._is_settled, "all nodes to vote")
         self._wait_for_majority()
 
-    def _found(self, *, lab: bool = False) -> None:
+    def _found(self) -> None:
         address = (LOOPBACK, self._ports[0])
         product = self._settings["product"]
         sign = self._surroundings(0).sign
@@ -372,7 +372,6 @@ class Cluster:
             address,
             product,
             cluster="test",
-            lab=lab,
             mail=self._has_mail,
             realm=REALM,
             sign=sign,
@@ -423,7 +422,7 @@ class Cluster:
         self._nodes[number] = node
         self._numbers[node.id] = number
         for other in self._healthy().values():
-            other.mesh.recheck()  # Make the other nodes dial immediately.
+            internals(other).mesh.recheck()  # Make the other nodes dial immediately.
         if number in self._workers:
             self._serve_workers(number)
         return node
@@ -484,7 +483,7 @@ class Cluster:
 
     def _is_partitioned(self) -> bool:
         nodes = self._healthy().items()
-        return all(self._can_reach(number, peer) for number, node in nodes for peer in node.mesh.links())
+        return all(self._can_reach(number, peer) for number, node in nodes for peer in internals(node).mesh.links())
 
     def _is_settled(self) -> bool:
         """Return whether all running nodes follow one leader, are caught up, and have no membership changes pending."""
@@ -513,7 +512,7 @@ class Cluster:
                 if self._is_majority(nodes):
                     leader = _ready_leader(nodes)
                     return None if leader is None else (self._numbers[leader],)
-        except Rejected:
+        except Refusal:
             if healthy == self._healthy():
                 raise
             return None  # A node has just stopped permanently and no longer counts.

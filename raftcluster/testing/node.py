@@ -62,7 +62,7 @@ class ControlledNode(Node):
         this node has reported its features and holds only the active generation's keys. Otherwise, also wake the
         membership reconciler, so that the test need not wait for its next run.
         """
-        view = self.query("cluster", ClusterView.read)
+        view = self.query("cluster", ClusterView.read, consistency="local")
         voters = ids - {each.node_id for each in view.live().values() if each.role == "observer"}
         is_done = (
             view.active is not None
@@ -71,7 +71,7 @@ class ControlledNode(Node):
             and voters <= {each.node_id for each in view.live().values() if each.role == "voter"}
             and voters <= view.head.content().voters.keys()
             and self._has_reported(view)
-            and Keystore(self.directory, self.cluster_id, self.id).on_disk() == {view.active.number}
+            and Keystore(self._directory, self.cluster_id, self.id).on_disk() == {view.active.number}
         )
         if not is_done:
             self._membership.reconciler.wake()
@@ -79,7 +79,7 @@ class ControlledNode(Node):
 
     def has_reported(self) -> bool:
         """Return whether the cluster knows the features and migrations of this node's application."""
-        return self._has_reported(self.query("cluster", ClusterView.read))
+        return self._has_reported(self.query("cluster", ClusterView.read, consistency="local"))
 
     def _has_reported(self, view: ClusterView) -> bool:
         return view.reported.get(self.id, []) == self._features

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value, pack
 from raftcluster.consensus import operations
-from raftcluster.errors import Rejected
+from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.machine import StateMachine, Tables
 from raftcluster.objects import Replicated
 from raftcluster.testing.recipes import Recipe, recipe_of
@@ -88,7 +88,7 @@ def perform(machine: Any, command: Value, tables: NotingTables, call: MachineCal
 
 def _failure(error: BaseException) -> operations.Result:
     """Return the result that a node stores for a command that raised `error`."""
-    if isinstance(error, Rejected):
+    if isinstance(error, REFUSALS):
         with suppress(Exception):  # A subclass may lack the message attributes.
             return operations.rejection(error)
     return [operations.FAILED, type(error).__name__]

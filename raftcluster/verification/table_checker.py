@@ -18,6 +18,7 @@ from queue import Empty, SimpleQueue
 from typing import Final
 
 from raftcluster.codec import Value
+from raftcluster.consensus.chosen_results import inspect_row
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import RaftclusterError, StorageFailed, Unavailable
 from raftcluster.internal import limits
@@ -139,7 +140,7 @@ class TableChecker:
 def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
     """Return the row inspectors by machine name, including the engine's own."""
     found = {machine.name: machine.inspect for machine in machines if isinstance(machine, Inspectable)}
-    return {**found, Ring.MACHINE: Ring.inspect}
+    return {**found, Ring.MACHINE: inspect_row}
 
 
 def check_image(

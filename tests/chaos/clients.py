@@ -14,7 +14,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from raftcluster import Envelope, Node, NodeHealth
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, StorageRefusal, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import once
 from raftcluster.internal.waiting.aio import Iteration
@@ -82,7 +82,7 @@ class Client(threading.Thread, ABC):
         name = self.recorder.call(self.session, op, **arguments)
         try:
             result = act()
-        except (Unavailable, Rejected) as error:
+        except (Unavailable, Rejected, Refusal) as error:
             self.recorder.event("never", id=name, code=error.code)
             if isinstance(error, StorageRefusal):
                 self._ending.wait(0.2)  # the node has stopped for good, or waits for space

@@ -58,7 +58,6 @@ class Driver:
             cluster="chaos",
             node=self._name,
             listen=(address, port),
-            lab=True,
             product=PRODUCT,
             firewall=False,
         )
@@ -150,7 +149,7 @@ class Driver:
 
     def links(self) -> dict[str, Any]:
         """Id -> the host at which this node has that member, for all that are linked."""
-        mesh = self.node.mesh
+        mesh = self.node._mesh
         return {peer: mesh.peers[peer].address[0] for peer in mesh.links()}
 
     def dated(self) -> bool:
@@ -253,7 +252,7 @@ class Driver:
             start = hashlib.sha256(str(index).encode()).digest()[:1]
             hashed = hashlib.sha256()
             for machine in MACHINES:
-                rows = self.node.query(machine.name, _rows_of(machine.tables, start))
+                rows = self.node.query(machine.name, _rows_of(machine.tables, start), consistency="local")
                 hashed.update(repr((machine.name, rows)).encode())
             self._recorder.event("tables", index=index, hash=hashed.hexdigest())
 

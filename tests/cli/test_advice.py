@@ -77,9 +77,9 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_destroy_prompt_groups_the_files_that_the_dry_run_lists(path: Path) -> None:
-    (path / "backups").mkdir()
+    (path / "former").mkdir()
     plan = run(path, "destroy", "--this-host", "--dry-run").stdout
-    assert f"remove {path / 'backups'}" in plan
+    assert f"remove {path / 'former'}" in plan
     prompt = run(path, "destroy", "--this-host", given="no\n").stderr
     assert f"remove from {path}: {', '.join(sorted(os.listdir(path)))}\n" in prompt
     assert f"{path}/" not in prompt
@@ -89,10 +89,10 @@ def test_destroy_prompt_groups_the_files_that_the_dry_run_lists(path: Path) -> N
 
 @pytest.mark.slow
 def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, program: Path) -> None:
-    (path / "backups").mkdir()
+    (path / "former").mkdir()
     with Service(path, policy=None, ready_seconds=SECONDS):
         prompt = run(path, "destroy", given="no\n").stderr
-        assert "backups" in find(f"remove from {re.escape(str(path))}: (.*)", prompt).split(", ")
+        assert "former" in find(f"remove from {re.escape(str(path))}: (.*)", prompt).split(", ")
         assert f"remove what a push installed here: {program}" in prompt
         assert "leave the program" in run(path, "destroy", "--keep-software", given="no\n").stderr
 
@@ -100,7 +100,7 @@ def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, progr
 def test_destroy_dry_run_shows_unknown_size_for_an_unreadable_directory(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = path / "backups"
+    folder = path / "former"
     folder.mkdir()
     scandir = os.scandir
 
@@ -118,17 +118,6 @@ def test_suggested_destroy_command_honors_the_keep_software_flag(path: Path, pro
     destroy_as_advised(path, run(path, "destroy", "--keep-software").stderr)
     assert program.exists()
     assert not path.exists()
-
-
-@pytest.mark.slow
-def test_backup_warns_about_a_path_in_the_data_directory(path: Path, tmp_path: Path) -> None:
-    (tmp_path / "link").symlink_to(path)
-    with Service(path, policy=None, ready_seconds=SECONDS):
-        for target, is_inside in ((path / "a", True), (tmp_path / "link" / "b", True), (f"{path}-c", False)):
-            for arguments in ([f"{target}.backup"], ["schedule", str(target)], ["schedule"]):
-                done = run(path, "backup", *arguments)
-                assert done.returncode == 0, done.stderr
-                assert ("inside the data directory" in done.stderr) == is_inside, arguments
 
 
 @pytest.mark.slow

@@ -166,7 +166,7 @@ def test_schema_mismatch_on_join_or_restore_suggests_the_app_option(folder: Path
     new = ["--node", "b", "--listen", f"127.0.0.1:{free_ports(1)[0]}"]
     with Cluster(1, Visits, mail=False) as cluster:
         cluster[0].backup(folder / "saved")
-        join = ["join", f"127.0.0.1:{cluster[0].mesh.address[1]}", *new]
+        join = ["join", f"127.0.0.1:{cluster[0]._mesh.address[1]}", *new]
         token = str(cluster[0].members.invite("b"))
         refusals = [
             commands.run(folder / "b", *join, given=token),

@@ -50,7 +50,7 @@ class CommandLineCluster:
         for name, directory in zip(NAMES, self.directories, strict=True):
             here = ("--node", name, "--listen", f"127.0.0.1:{ports[name]}")
             if directory is first:
-                cli(directory, "init", "--name", "mail", "--lab", *here)
+                cli(directory, "init", "--name", "mail", *here)
             else:
                 token = cli(first, "invite", name).stdout
                 cli(directory, "join", f"127.0.0.1:{ports[NAMES[0]]}", *here, given=token)

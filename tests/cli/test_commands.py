@@ -101,6 +101,9 @@ def test_config_history_can_be_listed_diffed_and_rolled_back(run: Run, node: Loc
     assert run("config", "rollback", then, "--reason", "too much").stdout == "rolled back, revision 4\n"
     assert run("config", "get", "mail/limit").stdout == "5\n"
     assert "nothing has changed" in run("config", "rollback", "1").stdout
+    mistyped = run("config", "rollback", "1", "--prefix", "mial/")
+    assert (mistyped.exit_code, mistyped.stdout) == (4, "")
+    assert "no key begins with mial/" in mistyped.stderr
     assert run("config", "at", "once").exit_code == 2
 
 
@@ -150,6 +153,8 @@ def test_revision_mismatch_exits_with_code_4(run: Run) -> None:
 
 def test_greylist_settings_can_be_viewed_and_changed(run: Run) -> None:
     assert value(run("greylist", "settings", "--json"))["delay"] == 180
+    for shown in (run("greylist", "settings").stdout, run("greylist", "settings", "dealy=5").stderr):
+        assert {"ack", "lab", "window"} & set(re.findall(r"\w+", shown)) == {"window"}
     assert "240" in run("greylist", "settings", "delay=240", "text=Wait %s s", "--reason", "slow").stdout
     refused = run("greylist", "settings", "window=100")
     assert refused.exit_code == 4
@@ -222,8 +227,8 @@ def test_cli_exports_and_imports_greylist_records(run: Run, node: LocalNode, tmp
     cut = tmp_path / "cut"
     cut.write_text("".join((tmp_path / "csv").read_text().splitlines(keepends=True)[:-1]))
     taken = run("greylist", "import", str(cut))
-    assert taken.exit_code == 0
-    assert "warning: line 6: the last line is missing" in taken.stderr
+    assert taken.exit_code == 12
+    assert "only its 3 intact records were imported: line 6: the last line is missing" in taken.stderr
     refused = run("greylist", "import", "--strict", str(cut))
     assert refused.exit_code == 4
     assert "line 6: the last line is missing" in refused.stderr
@@ -385,26 +390,36 @@ def test_invite_prints_only_the_token_on_stdout(run: Run, initialized_node: Loca
     assert "yes" in run("tokens").stdout
 
 
-@pytest.mark.parametrize(("count", "repeats"), [(16, 1), (16, 2), (18, 1)])
-def test_invite_warns_if_given_too_many_addresses(
-    run: Run, initialized_node: LocalNode, count: int, repeats: int
-) -> None:
-    addresses = [f"192.0.2.{number}" for number in range(1, count + 1)]
-    invited = run("invite", "mx2", *(f"--address={each}" for each in addresses for _ in range(repeats)))
-    assert value(run("tokens", "--json"))[0]["addresses"] == addresses[:16]
-    if count > 16:
-        assert "not admitted: 192.0.2.17, 192.0.2.18" in invited.stderr
-    else:
-        assert "warning" not in invited.stderr
+def test_invite_refuses_more_addresses_than_it_can_admit(run: Run, initialized_node: LocalNode) -> None:
+    addresses = [f"192.0.2.{number}" for number in range(1, 18)]
+    options = [f"--address={each}" for each in addresses]
+    refused = run("invite", "mx2", *options)
+    assert refused.exit_code == 4
+    assert "mx2 has 17 addresses" in refused.stderr
+    assert run("invite", "mx2", *options[:16], *options[:16]).exit_code == 0
+    assert [each["addresses"] for each in value(run("tokens", "--json"))] == [addresses[:16]]
 
 
-def test_invite_warns_if_a_hostname_resolves_to_too_many_addresses(
+def test_invite_asks_for_the_address_if_a_hostname_resolves_to_too_many_addresses(
     run: Run, initialized_node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         initialized_node.members, "_resolve", lambda name: [f"192.0.2.{number}" for number in range(1, 18)]
     )
-    assert "not admitted: any further addresses of mx2" in run("invite", "mx2").stderr
+    refused = run("invite", "mx2")
+    assert refused.exit_code == 4
+    assert "with --address" in refused.stderr
+    assert run("invite", "mx2", "--address", "192.0.2.17").exit_code == 0
+
+
+@pytest.mark.parametrize(("command", "count"), [("audit", 3), ("config log", 6), ("config log b", 3)])
+def test_log_says_whether_there_are_older_changes(run: Run, node: LocalNode, command: str, count: int) -> None:
+    for number in range(3):
+        node.config.transact([], [("set", "a", number), ("set", "b", number)])
+    for limit in range(1, count + 2):
+        done = run(*command.split(), "--limit", str(limit), "--json")
+        assert len(value(done)) >= min(limit, count)
+        assert ("there are older changes" in done.stderr) == (len(value(done)) < count)
 
 
 def test_audit_log_combines_config_greylist_and_membership_changes(

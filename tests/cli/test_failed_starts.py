@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 def directory(tmp_path, monkeypatch):
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     path = tmp_path / "node"
-    made = run(path, "init", "--lab", "--name", "test", "--node", "mx1", "--listen", "127.0.0.1:9777", "--no-firewall")
+    made = run(path, "init", "--name", "test", "--node", "mx1", "--listen", "127.0.0.1:9777", "--no-firewall")
     assert made.returncode == 0, made.stderr
     return path
 

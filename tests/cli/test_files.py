@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from raftcluster.cli.common import read_token
+from raftcluster import Rejected
+from raftcluster.cli.common import TYPED_BYTES, read_token
 from raftcluster.cli.main import main
 from raftcluster.config import limits as config_limits
 from raftcluster.internal import limits
@@ -25,7 +26,7 @@ from tests.support.clusters import Cluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-encodings = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252"])
+encodings = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 
 
 @pytest.fixture(scope="module")
@@ -55,9 +56,7 @@ def set_value(directory: Path, content: bytes, *options: str) -> tuple[Any, str]
 def test_value_can_be_read_from_a_file_in_any_common_encoding(
     directory: Path, encoding: str, text: str, value: Any
 ) -> None:
-    stored, note = set_value(directory, text.encode(encoding))
-    assert stored == value
-    assert ("Windows-1252" in note) == (encoding == "cp1252")
+    assert set_value(directory, text.encode(encoding)) == (value, "")
 
 
 @pytest.mark.slow
@@ -110,6 +109,11 @@ def test_token_input_accepts_common_text_encodings(encoding: str, text: str) -> 
         assert read_token() == "rc1.a.b"
 
 
+def test_search_for_a_token_is_limited() -> None:
+    with CliRunner().isolation(b"#" * TYPED_BYTES + b"\nrc1.a.b\n"), pytest.raises(Rejected, match="no token in its"):
+        read_token()
+
+
 @pytest.mark.parametrize("text", ["two\nlines\n", "no end", "\x1b[1mbold\r\n\n"])
 def test_text_value_round_trips_unchanged(directory: Path, text: str) -> None:
     set_value(directory, text.encode(), "--text")
@@ -130,13 +134,13 @@ READERS = {
     "config set a/b --file -": "more than 4194304 bytes",
     "add --from /dev/zero": "more than 1048576 bytes",
     "add -": "more than 1048576 bytes",
-    "join 127.0.0.1:1 --no-firewall": "no token in its first",
+    "join 127.0.0.1:1 --no-firewall": "line 1: it is not UTF-8 text",
     "certs export --request /dev/zero out": "more than 4194304 bytes",
     "certs import .": "more than 4194304 bytes",
     "destroy --tombstone /dev/zero": "more than 4194304 bytes",
     "greylist lists import /dev/zero": "more than 33554432 bytes",
     "greylist lists import lines": "more than 1000000 lines",
-    "greylist import /dev/zero": "longer than any record",
+    "greylist import /dev/zero": "line 1: it is not UTF-8 text",
     "greylist learn /dev/zero": "no newline within",
     "backup verify -": "does not start with a backup header",
     "backup verify block": "a block has more than",

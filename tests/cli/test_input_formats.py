@@ -18,7 +18,8 @@ from raftcluster.cli import output
 from raftcluster.cli.common import Time
 from raftcluster.cli.main import main
 from raftcluster.internal.arguments import to_seconds
-from raftcluster.mail.greylist.reply import to_format, to_reply
+from raftcluster.mail.greylist.machine.settings import waits_of
+from raftcluster.mail.greylist.reply import to_reply
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient, request
 from tests.support.zones import BERLIN, zone
@@ -40,7 +41,7 @@ def service(tmp_path: Path) -> Iterator[Service]:
 
 
 def run(service: Service, *words: str) -> Result:
-    return CliRunner().invoke(main, ["-C", str(service.node.directory.control_socket.parent), *words])
+    return CliRunner().invoke(main, ["-C", str(service.node._directory.control_socket.parent), *words])
 
 
 def connect(service: Service) -> PolicyClient:
@@ -70,11 +71,6 @@ def test_worker_uses_the_configured_reply_text_while_its_node_is_down(tmp_path: 
     assert (verdict.degraded, verdict.text) == (True, "100% later at example.org")
 
 
-@pytest.mark.parametrize("text", ["later", "in %s s", "100% %r", "%%s%", "a%20b"])
-def test_reply_template_renders_the_same_as_its_printf_equivalent(text: str) -> None:
-    assert to_format(text) % 7 == to_reply(text, 7, "")
-
-
 @pytest.mark.parametrize("recipient", [b"root", b"a@x y", b"a@%s", b"a@\xff", b"a@b\n", b"a@" + b"x" * 300])
 def test_reply_template_omits_an_invalid_recipient_domain(recipient: bytes) -> None:
     assert to_reply("<%r>", 7, recipient) == "<>"
@@ -86,7 +82,7 @@ def test_settings_command_accepts_durations_with_units(service: Service) -> None
     assert "below a minute" in short.stderr
     usual = run(service, "greylist", "settings", "delay=5m", "window=1d 12h", "life=5 Weeks", "training=No")
     assert (usual.exit_code, usual.stderr) == (0, "")
-    assert service.node.greylist.settings().waits() == (300_000, 129_600_000, 3_024_000_000)
+    assert waits_of(service.node.greylist.settings()) == (300_000, 129_600_000, 3_024_000_000)
     wrong = run(service, "greylist", "settings", "delay=soon")
     assert wrong.exit_code == 4
     assert "delay='soon'" in wrong.stderr

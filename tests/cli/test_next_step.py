@@ -70,7 +70,7 @@ class Hosts:
             service.__exit__(None, None, None)
 
     def view(self, name: str) -> ClusterView:
-        return self[name].query("cluster", ClusterView.read)
+        return self[name].query("cluster", ClusterView.read, consistency="local")
 
     def step(self, name: str) -> NextStep | None:
         answer = json.loads(run(self.folder / name, "status", "--json").stdout)

@@ -254,13 +254,12 @@ def test_errors_say_whether_a_change_was_rejected_or_is_in_progress(form_cluster
 
 
 @pytest.mark.parametrize(("kind", "base"), [(InProgress, Unavailable), (TryAgain, Rejected)])
-def test_new_error_types_fall_back_to_their_base_class_on_old_clients(
+def test_error_keeps_its_class_also_in_the_form_that_a_node_of_1_0_sends(
     kind: type[errors.RaftclusterError], base: type
 ) -> None:
     described = protocol.describe(kind("text"))
     assert type(protocol.revive(described)) is kind
-    del described["subclass"]
-    assert type(protocol.revive(described)) is base
+    assert type(protocol.revive(described | {"class": base.__name__, "subclass": kind.__name__})) is kind
 
 
 @pytest.mark.parametrize("command", ["join", "rejoin"])

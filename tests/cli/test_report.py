@@ -41,6 +41,13 @@ def test_report_merges_the_mail_logs_of_all_hosts(tmp_path: Path) -> None:
             for shown in (run().stdout, run("--html").stdout, (tmp_path / "page").read_text()):
                 assert "Cost: 1 (50.0 %) delayed" in shown
                 assert "a@example.net" in shown
+            page = tmp_path / "page"
+            assert page.stat().st_mode & 0o777 == 0o600
+            page.write_text("an earlier, longer report " * 100_000)
+            page.chmod(0o644)
+            assert run("--html", str(page)).exit_code == 0
+            assert page.stat().st_mode & 0o777 == 0o600
+            assert "earlier, longer" not in page.read_text()
             assert "cannot write" in run("--html", str(tmp_path / "no" / "page")).stderr
             assert "--since must be before" in run("--since", "1h", "--until", "2h").stderr
             cluster.stop(1)

@@ -34,7 +34,7 @@ def test_two_servers_with_an_arbiter_tolerate_one_server_failure(
     monkeypatch.setattr("raftcluster.node.arbiter.ARBITER_RETRY_SECONDS", 0.1)
     with Cluster(tmp_path, 2) as cluster:
         first = cluster.nodes[0]
-        how = {"address": first.mesh.address, "token": first.members.invite("vote"), "node": "vote"}
+        how = {"address": first._mesh.address, "token": first.members.invite("vote"), "node": "vote"}
         join_with_retries(cluster.path(2), **how, listen=("127.0.0.1", *free_ports(1)), arbiter=True)
         cluster.start(2)
         eventually(lambda: len(first.status()["voters"]) == 3 and cluster.settled())
@@ -69,8 +69,8 @@ def test_renamed_member_keeps_its_settings(tmp_path: Path) -> None:
             assert caught.value.code == code
         assert first.members.rename("MX2", "Mail2.", author="ann").node_id == before.id
         assert ("rename", "mx2 to mail2", "ann") in [(c.action, c.subject, c.author) for c in first.members.log()]
-        eventually(lambda: "member-renamed" in first.directory.events.read_text())
-        eventually(lambda: before.directory.read_node()["name"] == "mail2")
+        eventually(lambda: "member-renamed" in first._directory.events.read_text())
+        eventually(lambda: before._directory.read_node()["name"] == "mail2")
         assert "renamed to mail2" in str(before.status()["warnings"])
         assert before.config.get("smtp/banner") == "two"
         cluster.stop(2)
@@ -99,7 +99,7 @@ def test_node_names_are_case_insensitive(data: Path) -> None:
             result = CliRunner().invoke(main, ["-C", str(data), *words.split()])
             assert result.exit_code == 0, result.output
         assert "(arbiter)" in result.stdout
-        eventually(lambda: service.node.directory.read_node()["name"] == "vote", what="the name is stored")
+        eventually(lambda: service.node._directory.read_node()["name"] == "vote", what="the name is stored")
     with Node.open(data) as node:
         assert (node.name, node.is_arbiter, node.config.get("a/b")) == ("vote", True, 1)
 

@@ -33,15 +33,6 @@ def test_status_shows_the_library_version_next_to_the_product_name(
     assert sum(line.endswith(f"gateway/4.2 {raftcluster.__version__}") for line in shown(status, capsys)) == 2
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("product", "ending"), [("gateway/4.2", "gateway/4.2 -"), ("raftcluster/0.6.0",) * 2])
-def test_status_handles_older_nodes_that_report_no_version(
-    status: dict[str, Any], capsys: pytest.CaptureFixture[str], product: str, ending: str
-) -> None:
-    rows = [{key: row[key] for key in row.keys() - {"version"}} | {"product": product} for row in status["members"]]
-    assert sum(line.endswith(ending) for line in shown(status | {"members": rows}, capsys)) == 2
-
-
 @pytest.mark.parametrize(
     ("count", "expected"),
     [

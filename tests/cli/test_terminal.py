@@ -28,7 +28,7 @@ STYLES = re.compile(r"\x1b\[[01]m")
 def node():
     with Cluster(1, replay=False) as cluster:
         node = cluster[0]
-        with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
+        with closing(ControlServer(node, node._directory.path / "control.sock")) as server:
             server.start()
             node.config.set("a/text", f"{HOSTILE}\r\tend\n", reason=HOSTILE)
             node.files.put("a.txt", "first\n")
@@ -54,7 +54,7 @@ def at_terminal(node, command: str) -> str:
     with ThreadPoolExecutor(1) as pool:
         printed = pool.submit(read)
         with open(writing, "w", encoding="utf-8") as terminal, redirect_stdout(terminal), redirect_stderr(terminal):
-            main(["-C", str(node.directory.path), *command.split()], standalone_mode=False)
+            main(["-C", str(node._directory.path), *command.split()], standalone_mode=False)
         return printed.result().decode()
 
 
@@ -80,7 +80,7 @@ def test_control_characters_are_escaped_on_a_terminal(node, command):
 
 def test_piped_output_is_not_escaped(node):
     def piped(command: str) -> str:
-        return run(node.directory.path, *command.split()).stdout
+        return run(node._directory.path, *command.split()).stdout
 
     assert piped("config get a/text --raw") == f"{HOSTILE}\r\tend\n"
     assert piped("files get a.txt") == "a\x9b2J\u202eb\n"
@@ -93,7 +93,7 @@ def test_piped_output_is_not_escaped(node):
 def test_mail_log_output_escapes_spaces_that_look_like_column_separators(node, helo):
     client = f"198.51.100.{len(helo)}"
     node.maillog.write("spam", "Held", client=client, helo=helo, sender=f"{helo}@example.net", reason="why")
-    (line,) = eventually(lambda: re.findall(f".*{client} .*", run(node.directory.path, "logs").stdout))
+    (line,) = eventually(lambda: re.findall(f".*{client} .*", run(node._directory.path, "logs").stdout))
     columns = [each.replace("\\x20", " ") for each in line.split("  ")]
     assert columns[1:] == [helo, client, f"{helo}@example.net", "-", "Held", "-", "spam: why"]
     assert ("\\x20" in line) == (helo != "one space")

@@ -33,7 +33,7 @@ def host() -> LocalHost:
 def config(host: LocalHost) -> Iterator[Config]:
     config = Config(host, MemoryRows())
     yield config
-    config.close()
+    config._close()
 
 
 def test_keys_can_be_set_read_listed_and_deleted(host: LocalHost, config: Config) -> None:
@@ -321,7 +321,7 @@ def test_closing_the_configuration_ends_all_watches(config: Config) -> None:
     watch = config.watch()
     thread = threading.Thread(target=list, args=(watch,))
     thread.start()
-    config.close()
+    config._close()
     thread.join(60)
     assert not thread.is_alive()
 
@@ -348,7 +348,7 @@ def test_watches_deliver_each_change_once_under_concurrent_writes(
     for thread in threads:
         thread.join()
     eventually(lambda: [len(changes) for changes in seen] == [400, 100, 400], what="all changes seen")
-    config.close()
+    config._close()
     for thread in readers:
         thread.join(60)
     assert [change.revision for change in seen[0]] == [change.revision for change in seen[2]] == list(range(1, 401))
@@ -372,7 +372,7 @@ def test_watch_does_not_poll_while_idle(host: LocalHost, config: Config, monkeyp
     for number in range(20):
         config.set("a", number)
         eventually(lambda wanted=number + 1: len(seen) == wanted, what="the change seen")  # type: ignore[misc]
-    config.close()
+    config._close()
     thread.join(60)
     assert reads <= 3 * 20 + 2
 

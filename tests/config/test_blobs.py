@@ -20,7 +20,7 @@ from raftcluster.config.api import Config
 from raftcluster.config.blobs import BLOBS, PARTS, UPLOADING, UPLOADS, parts_of
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.config.rules import CyclicValue, InvalidValue, RevisionMismatch, ValueTooLarge
-from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.machines.machine_parts import STATE
 from tests.support.local_host import LocalHost, MemoryRows
@@ -90,7 +90,7 @@ def host() -> FaultyHost:
 def config(host: FaultyHost) -> Iterator[Config]:
     config = Config(host, MemoryRows())
     yield config
-    config.close()
+    config._close()
 
 
 def test_all_read_methods_support_large_values(host: FaultyHost, config: Config) -> None:
@@ -250,7 +250,7 @@ def test_total_size_of_pending_uploads_is_limited(
         host.faults = [None, ("before", Unavailable("killed"))]
         with pytest.raises(Unavailable):
             config.set("a", text(salt))
-    with pytest.raises(Rejected, match="uploaded and not set"):
+    with pytest.raises(TryAgain, match="uploaded and not set"):
         config.set("a", text(9))
     config.set("a", 1)
     host.expire()

@@ -39,7 +39,7 @@ class RevisedConfig:
 def cluster() -> Iterator[RevisedConfig]:
     cluster = RevisedConfig()
     yield cluster
-    cluster.config.close()
+    cluster.config._close()
 
 
 def test_unmodified_history_passes_verification(cluster: RevisedConfig) -> None:

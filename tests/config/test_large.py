@@ -71,7 +71,7 @@ def test_an_upload_does_not_wait_for_a_member_that_is_down(tmp_path: Path, monke
         leader = cluster.leader()
         node = cluster.nodes[leader]
         cluster.stop(next(number for number in cluster.nodes if number != leader))
-        eventually(lambda: len(node.mesh.links()) == 1)
+        eventually(lambda: len(node._mesh.links()) == 1)
         pool.submit(node.config.set, "rules/all", document(0), deadline=120.0).result(120)
         assert node.config.get("rules/all") == document(0)
 
@@ -118,7 +118,7 @@ def test_large_values_are_written_atomically_across_a_leader_change(tmp_path: Pa
         eventually(lambda: len({node.config.verify() for node in cluster.nodes.values()}) == 1)
         assert back.config.verify().bad is None
         for digest in given_up:
-            blob = back.query("config", lambda tables, _, d=digest: read_blob(tables, d))  # type: ignore[misc]
+            blob = back.query("config", lambda tables, _, d=digest: read_blob(tables, d), consistency="local")  # type: ignore[misc]
             assert blob is not None
             assert blob.items == 0
             assert blob.references == 0

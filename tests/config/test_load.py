@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Annotated, Any
@@ -16,6 +17,8 @@ import pytest
 from raftcluster import NotRunning, OutcomeUnknown, Rejected, Unavailable, Worker, WorkerServer, once
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.typed_settings import TypedSettings
+from raftcluster.config.usable_values import Version, usable_values
+from raftcluster.testing import Cluster
 from tests.support.local_node import LocalNode
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -33,7 +36,7 @@ class MoreLimits(Limits):
 def node() -> Iterator[LocalNode]:
     node = LocalNode()
     yield node
-    node.config.close()
+    node.config._close()
 
 
 @pytest.fixture
@@ -162,7 +165,7 @@ def test_only_the_first_load_registers_and_its_read_gets_the_rest_of_the_deadlin
         return {}
 
     monkeypatch.setattr("raftcluster.config.typed_settings.time", SimpleNamespace(monotonic=lambda: clock[0]))
-    settings = TypedSettings(register, read)
+    settings = TypedSettings(register, read, list, str, print)
     for _ in range(2):
         settings.load("limits", Limits, None, "local", 2.0)
     assert calls == [("register", 2.0), ("read", 0.5), ("read", None)]
@@ -173,4 +176,35 @@ def test_registration_with_an_unknown_outcome_makes_load_unavailable() -> None:
         raise OutcomeUnknown("no answer")
 
     with pytest.raises(Unavailable, match="no answer"):
-        TypedSettings(register, lambda *_: {}).load("limits", Limits, None, "local", 2.0)
+        TypedSettings(register, lambda *_: {}, list, str, print).load("limits", Limits, None, "local", 2.0)
+
+
+class Holiday(msgspec.Struct):
+    until: date = date(2027, 1, 1)
+    per_hour: int = 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_override", [False, True])
+@pytest.mark.parametrize("is_worker", [False, True])
+def test_mistyped_value_is_ignored_and_raises_an_alarm(is_worker: bool, is_override: bool) -> None:
+    with Cluster(2, mail=False, replay=False) as cluster:
+        node, operator = cluster[0].config, cluster[1].config
+        program = cluster.worker(0).config if is_worker else node
+        where = {"node": cluster[0].name} if is_override else {}
+        assert program.load("gateway", Holiday) == Holiday()
+        operator.set("gateway/until", "24.12.2027", **where)
+        assert program.load("gateway", consistency="linearizable") == Holiday()
+        operator.set("gateway/until", "2027-12-23", **where)
+        operator.set("gateway/until", "24.12.2027", **where)
+        operator.set("gateway/per_hour", 5)
+        assert program.load("gateway", consistency="linearizable") == Holiday(date(2027, 12, 23), 5)
+        assert "until" in node._alarms()["config"]
+        operator.set("gateway/until", "2027-12-24", **where)
+        assert program.load("gateway", consistency="linearizable") == Holiday(date(2027, 12, 24), 5)
+        assert node._alarms() == {}
+
+
+def test_forgotten_value_is_not_replaced_by_the_default() -> None:
+    histories = {(False, "until"): [Version(revision=9, number=7, value="wrong", deleted=False)]}
+    assert usable_values(histories, lambda values: "until" not in values) is None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-from contextlib import closing
 
 import pytest
 
@@ -15,6 +14,7 @@ from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.internal import limits
 from tests.support.helpers import eventually
 from tests.support.local_host import MachineHost, MemoryRows
+from tests.support.parts import closing_part
 
 PAGE_ROWS = 10
 
@@ -59,7 +59,7 @@ def host(monkeypatch):
 
 @pytest.fixture
 def config(host):
-    with closing(Config(host, MemoryRows())) as config:
+    with closing_part(Config(host, MemoryRows())) as config:
         yield config
 
 

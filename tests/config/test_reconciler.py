@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import closing
 from typing import Any
 
 import pytest
@@ -16,6 +15,7 @@ from raftcluster.config.machine import ConfigMachine
 from raftcluster.errors import Rejected, Unavailable
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import closing_part
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> LocalHost:
 def config(host: LocalHost) -> Iterator[Config]:
     config = Config(host, MemoryRows())
     yield config
-    config.close()
+    config._close()
 
 
 class RecordingCallback:
@@ -123,7 +123,7 @@ def test_callback_does_not_receive_stale_values_at_startup(
 
     monkeypatch.setattr(host, "query", trailing)
     callback = RecordingCallback()
-    with closing(Config(host, MemoryRows())) as started:
+    with closing_part(Config(host, MemoryRows())) as started:
         started.apply("a/", callback)
         assert eventually(lambda: callback.seen) == [({"a/x": 2}, 2)]
 

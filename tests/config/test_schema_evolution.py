@@ -14,13 +14,12 @@ import pydantic
 import pytest
 
 from raftcluster import Rejected
-from raftcluster.config import registration
 from raftcluster.config.machine import Schema
 from raftcluster.config.registration import is_covered_by
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.typed_settings import document_of
 from raftcluster.testing import Cluster
-from tests.support.settings_types import LIBRARIES, REQUIRED, define, worded
+from tests.support.settings_types import LIBRARIES, REQUIRED, define
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -141,7 +140,6 @@ def test_set_tuple_and_float_fields_round_trip(configs, library, prefix, is_stri
     assert load(configs[1], prefix).field == field[1]
     configs[0].set(f"{prefix}/field", stored)
     assert load(configs[1], prefix).field == loaded
-    assert "only this process" not in caplog.text
 
 
 def test_secrets_do_not_leak_into_schemas_or_errors(configs, prefix, caplog):
@@ -152,7 +150,6 @@ def test_secrets_do_not_leak_into_schemas_or_errors(configs, prefix, caplog):
     with pytest.raises(InvalidValue) as refusal:
         config.set(f"{prefix}/low", 9)
     assert "sesame" not in f"{refusal.value} {config.schemas()}"
-    assert "only this process" not in caplog.text
 
 
 def test_change_that_conflicts_with_a_node_override_is_rejected(configs, library, prefix):
@@ -295,15 +292,6 @@ def test_dict_keys_are_validated(cluster, library, prefix, is_strict, keys, stor
     with pytest.raises(InvalidValue, match="not the key"):
         operator.set(f"{prefix}/texts", {wrong: "text"})
     assert load(program, prefix).texts == {loaded: "text"}
-    assert "only this process" not in caplog.text
-
-
-@pytest.mark.parametrize("annotation", [dict[float, str], list[dict[int, str]]])
-def test_registering_a_schema_warns_if_other_nodes_cannot_validate_dict_keys(
-    configs, library, prefix, annotation, caplog
-):
-    configs[0].register(prefix, define(library, {"texts": (annotation | None, None)}))
-    assert f"only this process can check {prefix}/texts" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -319,17 +307,6 @@ def test_registering_a_schema_warns_if_other_nodes_cannot_validate_dict_keys(
 def test_equivalent_json_schemas_are_treated_as_equal(before, after):
     assert is_covered_by(Schema("p", 1, {"properties": {"a": before}}), {"properties": {"a": after}}, 1)
     assert is_covered_by(Schema("p", 1, {"properties": {"a": after}}), {"properties": {"a": before}}, 1)
-
-
-def test_worker_can_register_an_equivalent_schema_on_an_older_node(cluster, library, prefix, monkeypatch):
-    config = cluster.worker(0).config
-    model = define(library, {"extra": (dict[str, Any], {}), "mode": (Literal["on"], "on")})
-    config.register(prefix, model)
-    monkeypatch.setattr(registration, "is_covered_by", lambda known, document, version: known.document == document)
-    with worded(model, "full"):
-        assert config.register(prefix, model) == 1
-    with pytest.raises(InvalidValue, match="raise its version"):
-        config.register(prefix, define(library, RANGE))
 
 
 def test_failed_validation_raises_invalid_value_with_older_msgspec(configs, prefix, monkeypatch):

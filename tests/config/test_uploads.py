@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from hashlib import sha256
 from typing import Any
 
@@ -19,6 +19,7 @@ from raftcluster.config.blobs import parts_of
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import closing_part
 
 VALUE = random.Random(1).randbytes(700_000)
 
@@ -62,7 +63,7 @@ class SlowLinkHost(LocalHost):
 @contextmanager
 def config_on(line: SlowLinkHost) -> Iterator[Config]:
     peers = uploads.Peers(line.distance, line.wait, lambda: not line.has_old_member)
-    with pytest.MonkeyPatch.context() as patch, closing(Config(line, MemoryRows(), peers=peers)) as config:
+    with pytest.MonkeyPatch.context() as patch, closing_part(Config(line, MemoryRows(), peers=peers)) as config:
         patch.setattr(api, "time", line)
         patch.setattr(uploads, "time", line)
         yield config

@@ -16,26 +16,26 @@ import msgspec
 import pytest
 
 from raftcluster import Rejected, Worker, WorkerServer
-from raftcluster.calls.releases import for_older_node
 from raftcluster.config import worker as worker_config
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.worker_problems import KEPT_SECONDS, KEPT_WORKERS, WorkerProblems
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
+from tests.support.parts import method_or_internal
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 NODE_ONLY = {
-    "config": {"troubles"},
-    "config.local": {"guard", "values"},
-    "greylist": {"close", "preload", "troubles"},
-    "greylist.lists": {"index", "refresh", "rule", "ruling", "use_delimiters"},
+    "config": set(),
+    "config.local": set(),
+    "greylist": {"preload"},
+    "greylist.lists": set(),
     "greylist.records": set(),
     "lease": set(),
-    "notifications": {"close"},
-    "quarantine": {"attach", "close"},
+    "notifications": set(),
+    "quarantine": {"attach"},
 }
-"""Methods for the node's own parts, and the one that takes the quarantine's key."""
+"""Each part, with its methods that a worker lacks. `attach` takes the quarantine's key."""
 
 
 class Scores(msgspec.Struct):
@@ -51,7 +51,7 @@ class Scores(msgspec.Struct):
 def node() -> Iterator[LocalNode]:
     node = LocalNode()
     yield node
-    node.config.close()
+    node.config._close()
 
 
 @pytest.fixture
@@ -132,15 +132,15 @@ def test_alarm_stays_active_while_any_worker_callback_fails(node, server, worker
 
     node.config.set("scores/tag", "five")
     worker.config.apply("scores/", apply)
-    assert "in a worker, scores/: ValueError" in eventually(node.config.troubles)["config"]
+    assert "in a worker, scores/: ValueError" in eventually(node.config._alarms)["config"]
     with Worker(server.path, timeout=60) as other:
         is_applied = threading.Event()
         other.config.apply("scores/", lambda values, revision: is_applied.set())
         assert is_applied.wait(60)
-    assert node.config.troubles()
+    assert node.config._alarms()
 
     node.config.set("scores/tag", "5")
-    eventually(lambda: not node.config.troubles())
+    eventually(lambda: not node.config._alarms())
 
 
 def test_node_reports_the_revision_applied_by_its_workers(node, worker):
@@ -228,7 +228,7 @@ def test_callback_can_unregister_itself_and_be_registered_again(config):
 def test_unregistering_a_failing_callback_clears_its_alarm(node, config):
     with config.apply("a/", lambda values, revision: values["a/missing"]):
         eventually(lambda: any(each.problem for each in node.config.reports()))
-    eventually(lambda: not node.config.troubles())
+    eventually(lambda: not node.config._alarms())
     eventually(lambda: not any(each.problem for each in node.config.reports()))
 
 
@@ -252,22 +252,22 @@ def test_worker_is_garbage_collected_after_its_callback_is_unregistered(server):
 def test_hung_callback_triggers_an_alarm_until_it_returns(release, node, config):
     revision = config.set("a/x", 1)
     config.apply("a/", lambda values, revision: release.wait(60))
-    assert "a/: the callback has not returned" in eventually(node.config.troubles)["config"]
+    assert "a/: the callback has not returned" in eventually(node.config._alarms)["config"]
     eventually(lambda: any("not returned" in each.problem for each in node.config.reports()))
 
     # A worker repeats its report, so the alarm outlasts the report's expiry.
-    node.config.worker_problems._problems.clear()
-    eventually(node.config.troubles)
+    node.config._worker_problems._problems.clear()
+    eventually(node.config._alarms)
 
     release.set()
-    eventually(lambda: not node.config.troubles())
+    eventually(lambda: not node.config._alarms())
     eventually(lambda: [(each.revision, each.problem) for each in node.config.reports()] == [(revision, "")])
 
 
 def test_close_waits_for_a_hung_callback(release, node, config, monkeypatch):
     returned = []
     config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
-    eventually(node.config.troubles)
+    eventually(node.config._alarms)
     join = config._reconciler.join
 
     def outlast_any_timeout(seconds):
@@ -276,7 +276,7 @@ def test_close_waits_for_a_hung_callback(release, node, config, monkeypatch):
             join()
 
     monkeypatch.setattr(config._reconciler, "join", outlast_any_timeout)
-    config.close()
+    method_or_internal(config, "close")()
     assert returned == [True]
 
 
@@ -289,10 +289,10 @@ def test_request_with_an_unknown_argument_is_rejected(worker, caplog):
 def test_close_does_not_wait_forever_for_a_hung_callback(release, node, config, monkeypatch):
     returned = []
     callback = config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
-    eventually(node.config.troubles)
+    eventually(node.config._alarms)
     monkeypatch.setattr("raftcluster.internal.limits.CALL_SECONDS", 0.05)
     callback.close()
-    config.close()
+    method_or_internal(config, "close")()
     assert returned == []
 
 
@@ -306,34 +306,3 @@ def test_callback_runs_when_a_node_local_setting_changes(config):
     assert seen.get(timeout=60) == {"local/ui/theme": "light"}
     config.local.delete("local/ui/theme")
     assert seen.get(timeout=60) == {}
-
-
-def test_worker_switches_to_incremental_updates_after_the_node_is_upgraded(node, worker, monkeypatch):
-    seen = SimpleQueue()
-    is_upgraded = threading.Event()
-    listing = worker_config.listing
-    sent_keys = []
-
-    def list_as_release(client, call, arguments):
-        if not is_upgraded.is_set():
-            for_older_node(6, call.name, arguments)
-        items = listing(client, call, arguments)
-        sent_keys.extend(item[0] for item in items[1:])
-        return items
-
-    monkeypatch.setattr(worker_config, "listing", list_as_release)
-    node.config.set("a/x", 1)
-    worker.config.apply("a/", lambda values, revision: seen.put(values))
-    assert seen.get(timeout=60) == {"a/x": 1}
-    node.config.set("a/x", 2, node=node.name)
-    assert seen.get(timeout=60) == {"a/x": 2}
-
-    is_upgraded.set()
-    node.config.delete("a/x", node=node.name)
-    assert seen.get(timeout=60) == {"a/x": 1}
-    node.config.set("a/y", 3)
-    assert seen.get(timeout=60) == {"a/x": 1, "a/y": 3}
-    sent_keys.clear()
-    node.config.set("a/z", 4)
-    assert seen.get(timeout=60) == {"a/x": 1, "a/y": 3, "a/z": 4}
-    assert sent_keys == ["a/z"]

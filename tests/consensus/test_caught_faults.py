@@ -94,7 +94,7 @@ def test_command_interrupted_by_a_storage_fault_is_applied_after_restart(monkeyp
         # A query that hits the fault fails, and the node keeps running.
         monkeypatch.setattr(store, "get", get)
         with pytest.raises(StorageFailed, match="a damaged page"):
-            node.query("tally", read)
+            node.query("tally", read, consistency="local")
         assert Tally(node).add("sound")
 
         # A command that hits it stops the node.

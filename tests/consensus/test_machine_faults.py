@@ -180,7 +180,7 @@ def test_system_exit_in_user_code_does_not_stop_the_node(callers: tuple[Node, Wo
     node.submit("faulty", "a", leave, deadline=SECONDS)
     eventually(lambda: called.qsize() >= 2)
     with pytest.raises(SystemExit):
-        node.query("faulty", leave, deadline=SECONDS)
+        node.query("faulty", leave, deadline=SECONDS, consistency="local")
     assert node.propose("faulty", "b", deadline=SECONDS) == "b"
 
 

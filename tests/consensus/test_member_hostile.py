@@ -22,6 +22,7 @@ import pytest
 from raftcluster import Node, codec
 from raftcluster.consensus.messages import TERM_LEAP
 from raftcluster.consensus.ports import Timing
+from raftcluster.consensus.receipts import Evidence
 from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.membership.trust.keystore import Keystore
@@ -79,11 +80,14 @@ class AttackedCluster:
     @contextlib.contextmanager
     def linked(self, node: Node) -> Iterator[Client]:
         """Connect to `node` as the attacker."""
-        with client(node.mesh.address, context(self.folder, self.identity)) as attacker:
+        with client(node._mesh.address, context(self.folder, self.identity)) as attacker:
             attacker.sock.settimeout(PATIENCE_SECONDS)
-            attacker.send(node.mesh._trust.hello("raft") | {"messages": []})  # so it needs no evidence to be heard
+            attacker.send(node._mesh._trust.hello("raft") | {"messages": []})
             assert "refused" not in attacker.receive()
-            eventually(lambda: self.attacker in node.mesh.links(), what="the enemy is linked")
+            # A node ignores a peer's Raft messages until that peer has sent its evidence.
+            evidence = Evidence().to_value()
+            attacker.send({"type": "evidence", "term": 0, "evidence": evidence, "digests": [], "checked": True})
+            eventually(lambda: self.attacker in node._mesh.links(), what="the enemy is linked")
             yield attacker
 
     def assert_healthy(self) -> None:
@@ -185,7 +189,7 @@ def test_invalid_message_closes_the_connection_and_leaves_the_cluster_healthy(
         with attacked.linked(node) as attacker:
             attacker.send(INVALID[name](term, last))
             assert wait_until_closed(attacker)
-        line = rf"link to {node.mesh.label(attacked.attacker)} is down: (unknown message|\w+: |term \d|entry \d)"
+        line = rf"link to {node._mesh.label(attacked.attacker)} is down: (unknown message|\w+: |term \d|entry \d)"
         eventually(lambda: re.search(line, caplog.text), what="the log names the peer and the reason")  # noqa: B023
         caplog.clear()
     assert attacked.term() == term
@@ -342,7 +346,7 @@ def test_message_flood_neither_starves_writes_nor_exhausts_memory(attacked: Atta
     with busiest_turn(leader, attacked.attacker) as most:
         assert_withstands_flood(attacked, name)
         eventually(
-            lambda: attacked.attacker not in leader.mesh.links(), what="the closed link's last messages are read"
+            lambda: attacked.attacker not in leader._mesh.links(), what="the closed link's last messages are read"
         )
     assert 0 < most["messages read"] <= 10_000, "a turn reads one burst, and another after each failed write"
     assert 0 < most["probes sent"] <= 20, "two for the members' requests, and one for each of the leader's own reads"

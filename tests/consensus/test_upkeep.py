@@ -41,5 +41,5 @@ def test_node_without_a_vote_to_give_up_stops_without_waiting_for_the_upkeep(mon
     no_members = ClusterTables(replica.applier.overlay.reader("cluster", ClusterMachine.tables))
     monkeypatch.setattr(PlannedStop, "_tables", lambda _: no_members)
     outcomes: list[StopOutcome] = []
-    PlannedStop(replica, lambda peer: True).begin(outcomes.append)
+    PlannedStop(replica).begin(outcomes.append)
     assert outcomes == [StopOutcome(is_given_up=False)]

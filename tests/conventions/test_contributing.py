@@ -21,7 +21,6 @@ UNAFFECTED = (
     "tests/conventions/test_rules.py",
     "tests/conventions/test_threads.py",
     "tests/server/test_rights.py",
-    "tests/released/test_added_methods.py",
     "tests/released/test_stored.py",
     "tests/released/test_replicated.py::test_object_logs_from_past_releases_replay_identically",
     "tests/released/test_replicated.py::test_recorded_logs_cover_every_released_command",

@@ -13,7 +13,7 @@ import click
 import pytest
 
 from docs.generators import cli_page, exit_codes_page, python_page, reference, settings_page
-from docs.site import contents, redirects
+from docs.site import contents
 from raftcluster import errors
 from raftcluster.errors import RaftclusterError
 from raftcluster.mail.greylist.machine.settings import NAMES
@@ -115,7 +115,6 @@ def test_docs_have_no_broken_links_or_anchors() -> None:
     tracked = {page: (checkout.ROOT / page).read_text() for page in DOCS}
     assert dead_links(tracked, FILES) == []
     generated = {file.relative_to(checkout.ROOT): text for file, text in reference.built_pages().items()}
-    generated |= redirects.pages()
     built = {page: contents.markdown(page) for page in DOCS} | generated
     assert dead_links(built, [*FILES, *generated]) == []
 

@@ -47,7 +47,7 @@ def test_eventually_helper_returns_the_result_of_the_final_attempt():
 def test_timeout_message_shows_the_state_of_running_nodes():
     with Cluster(1) as cluster:
         node = cluster[0]
-        directory = str(node.directory.path)
+        directory = str(node._directory.path)
         report = timeout_report(lambda: node.status()["role"] == "follower")
 
     assert "status returned {'role': 'leader'} and other keys" in report

@@ -21,7 +21,7 @@ def without_coverage(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 GREYLIST = ["publicsuffixlist", "re2", "spftrace"]
-RARE = ["click", "dns", "smtplib", "sqlite3", "tornado"]
+RARE = ["click", "dns", "smtplib", "sqlite3", "tornado", "webencodings"]
 PROGRAM = """
 import sys
 import raftcluster

@@ -16,12 +16,15 @@ from tests.support import checkout
 PURE_MODULES = (
     "raftcluster.errors",
     "raftcluster.internal.limits",
+    "raftcluster.internal.utf8",
     "raftcluster.codec",
+    "raftcluster.internal.machines.all_rows",
     "raftcluster.machine",
     "raftcluster.internal.machines.feature_gate",
     "raftcluster.migration",
     "raftcluster.status",
     "raftcluster.internal.machines.machine_parts",
+    "raftcluster.internal.error_classes",
     "raftcluster.mail.trail",
 )
 PURE_STDLIB = frozenset(
@@ -48,7 +51,7 @@ HOOKS = {f"raftcluster.internal.pyinstaller_hooks.hook-{package}" for package in
 """PyInstaller reads these files. They are not in a package, so import-linter does not see them."""
 ADAPTER = "raftcluster.consensus.pysyncobj_adapter"
 BY_NAME = (
-    "raftcluster.internal.former_names",
+    "raftcluster.internal.lazy",
     "raftcluster.cli.app_module",
     "raftcluster.cli.command_table",
     "raftcluster.hosts.installation.own_wheel",
@@ -99,6 +102,8 @@ def impure_imports(library: Library) -> Iterator[str]:
         for target in library.imports.get(module, ()):
             if target in PURE_MODULES or is_within(target, "raftcluster.native"):
                 continue  # The C extension changes no result.
+            if target == "raftcluster.internal.machines.confinement":
+                continue  # It uses a thread-local value to pass on `has_safe_defaults`, which the log decides.
             if not is_within(target, package):
                 if target.partition(".")[0] not in PURE_STDLIB and (module, target) != ("raftcluster.codec", "msgpack"):
                     yield f"{module} must be pure, but imports {target}"
@@ -169,7 +174,7 @@ def test_import_linter_sees_every_folder() -> None:
         (packages_without_owner, "raftcluster/consensus/guard.py", "import pysyncobj.node"),
         (packages_without_owner, "raftcluster/internal/pyinstaller_hooks/hook-raftcluster.py", "import lmdb"),
         (hidden_imports, "raftcluster/node/node.py", "import importlib"),
-        (hidden_imports, "raftcluster/internal/former_names.py", "lmdb = __import__('lmdb')"),
+        (hidden_imports, "raftcluster/internal/lazy.py", "lmdb = __import__('lmdb')"),
         (hidden_imports, "raftcluster/node/node.py", "x = engine._SyncObj__raftCurrentTerm"),
         (hidden_imports, "raftcluster/node/node.py", "x = getattr(engine, '_SyncObj__quorum')"),
     ],

@@ -16,6 +16,7 @@ ONE_REQUEST = "It serves one request, and the next request gets a new thread."
 BY_HAND = [
     ("raftcluster/internal/reporting/log_queue.py", "It writes the log itself, and belongs to no node."),
     ("raftcluster/internal/reporting/log_queue.py", "It writes one message to standard error, as a last resort."),
+    ("raftcluster/internal/reporting/log_queue.py", "It closes one log handler at exit, which may hang."),
     ("raftcluster/consensus/runtime.py", STOPS_NODE),
     ("raftcluster/consensus/snapshot_fetcher.py", "A node that gets no copy has the alarm `catching-up`."),
     ("raftcluster/hosts/remote/passwords.py", ONE_REQUEST),
@@ -58,6 +59,15 @@ def test_every_library_logger_writes_through_a_queue() -> None:
     assert sorted(found) == [f"raftcluster/internal/reporting/{name}.py" for name in ("log_relay", "loggers")], (
         "use get_logger"
     )
+
+
+def test_code_that_others_wait_for_queues_its_records_on_every_thread() -> None:
+    """A greylist check can reach these packages on its caller's thread, or depends on their locks."""
+    shared = "calls consensus events internal leases mail/greylist mail/maillog mail/policy node server"
+    folders = ("storage/", "transport/", *(f"raftcluster/{name}/" for name in shared.split()))
+    sources = checkout.sources(*PACKAGES)
+    found = [path for path, text in sources.items() if path.startswith(folders) and "get_logger(" in text]
+    assert found == ["raftcluster/internal/reporting/loggers.py"], "use get_queued_logger"
 
 
 @pytest.mark.slow

@@ -69,7 +69,7 @@ esac
 step user 0 "cd / && $line"
 for verb; do
     case $verb in
-        e2e* | chaos*) ;; # root only
+        chaos*) ;; # root only
         *) step user $user "./run $verb" ;;
     esac
     step root 0 "./run $verb"

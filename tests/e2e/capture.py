@@ -84,7 +84,7 @@ class Capture:
 def _inside(namespace: str) -> socket.socket:
     """Open a raw socket in that namespace. A socket stays in the namespace in which it was created."""
     made: list[socket.socket] = []
-    troubles: list[OSError] = []
+    problems: list[OSError] = []
 
     def make() -> None:
         try:
@@ -93,13 +93,13 @@ def _inside(namespace: str) -> socket.socket:
                     raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
             made.append(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ALL)))
         except OSError as error:
-            troubles.append(error)
+            problems.append(error)
 
     thread = threading.Thread(target=make)  # only the thread that asks for it changes its namespace
     thread.start()
     thread.join()
-    if troubles:
-        raise troubles[0]
+    if problems:
+        raise problems[0]
     return made[0]
 
 

@@ -33,7 +33,6 @@ LONGEST = (
     "test_histories.py",
     "test_power_loss.py",
     "test_live_benchmark.py",
-    "test_released_programs.py",
     "test_replay.py",
     "test_slow_link.py",
     "test_web_service.py",

@@ -71,10 +71,6 @@ class Gateway:
         since = since or time.monotonic()
         self._read_until(lambda: sum(began > since for began in self._last_began.values()) == self._callers)
 
-    def wait_until_all_wait(self) -> None:
-        """Wait until each caller is inside a check."""
-        self._read_until(lambda: len(self._waiting) == self._callers)
-
     def outcomes(self, since: float = 0) -> Counter[str]:
         """Count the outcomes of the checks that were waited for, and that began after this time."""
         return Counter(check["outcome"] for check in self._checks if check["began"] > since)

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from tests.e2e.machines import Machine
 
 EVERYTHING = """
-import importlib, pkgutil, raftcluster, re2, rich, spftrace, dns.resolver
+import importlib, pkgutil, raftcluster, re2, rich, spftrace, webencodings, dns.resolver
 from publicsuffixlist import PublicSuffixList
 for each in pkgutil.walk_packages(raftcluster.__path__, "raftcluster."):
     if not each.name.endswith(("__main__", "pytest_plugin")):

@@ -10,10 +10,9 @@ from typing import Any
 
 from tests.released import member
 from tests.released.member import SECONDS
-from tests.released.releases import environment
-from tests.support.checkout import ROOT
+from tests.released.releases import NEWEST, environment
 from tests.support.children import Child
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import eventually
 from tests.support.smtp_server import SmtpServer
 
 MARKS = (f"mark{n}" for n in count())
@@ -26,7 +25,7 @@ class Process:
         self.path, self.name, self.port = path, path.name, port
         self.postfix: SmtpServer | None = None
         """The receiver of released mail. With one, the member also has objects, shared tables and a quarantine."""
-        self.release = "0.2.0"
+        self.release = NEWEST
         """Its objects are those of a program for this release."""
         self.verdicts: list[str] = []
         self.children: list[Child] = []
@@ -62,6 +61,10 @@ class Process:
         self.do("close")
         self.children[-1].stop()
 
+    def kill(self) -> None:
+        """End the process without closing the node, whose steady check would wait for a quorum that is gone."""
+        self.children[-1].kill()
+
     def wait_for_voters(self, voters: int) -> None:
         eventually(lambda: self.do("has_voters", voters), SECONDS, f"{self.name} knows {voters} voters")
 
@@ -83,22 +86,3 @@ class Process:
     def snapshot_senders(self) -> set[Path]:
         """Return the versions that this member was running when it sent a snapshot."""
         return {version for child, version in self.versions.items() if "rows as of entry" in child.log.read_text()}
-
-
-def launch(node: Process, version: Path) -> None:
-    node.launch(version)
-    node.do("equip", free_ports(1)[0], node.release)
-    node.do("add_own_names")
-
-
-def upgrade(node: Process, features: list[str] | None = None) -> None:
-    """Restart the node with this checkout. If `features` is given, it supports only those."""
-    node.stop()
-    launch(node, ROOT)
-    if features is not None:
-        node.do("support_only", features)
-    node.do("open")
-
-
-def socket_of(node: Process) -> str:
-    return str(node.path.with_suffix(".sock"))

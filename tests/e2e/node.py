@@ -72,7 +72,7 @@ class RaftNode:
 
     def init(self) -> None:
         place = ("--node", self.name, "--listen", self.address, "--advertise", self.address)
-        self.output_of("init", "--name", "e2e", "--lab", *place)
+        self.output_of("init", "--name", "e2e", *place)
 
     def join(self, member: RaftNode) -> None:
         """Join the cluster of `member` with a token that it gives."""

@@ -15,6 +15,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from raftcluster import Client, OutcomeUnknown, Unavailable
+from raftcluster.errors import InProgress
 from raftcluster.internal import limits
 from tests.chaos.network import Line, Network
 from tests.e2e.node import READY_SECONDS, RaftNode, settle
@@ -114,7 +115,7 @@ class Providers:
         settle(directories)
 
         def has_taken_lead() -> bool:
-            with suppress(Unavailable, OutcomeUnknown):  # A transfer may run out of time on a busy machine.
+            with suppress(Unavailable, OutcomeUnknown, InProgress):  # A transfer may time out on a busy machine.
                 self.client(leader).transfer(self.nodes[leader].name)
                 return True
             return False

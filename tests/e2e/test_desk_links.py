@@ -1,4 +1,4 @@
-"""The help desk's links while a cluster has members of release 0.2, which is installed from the history."""
+"""The help desk's links that release 0.2 has stored on a single host. The release is installed from the history."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.checkout import ROOT
 from tests.support.commands import run
-from tests.support.helpers import eventually
 from tests.support.served import Downgradable, Served, ServedCluster
 from tests.support.web_client import WebClient, WebServed
 
@@ -18,6 +17,8 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 class DowngradableWebServed(Downgradable, WebServed):
     """A node with a web server that can change its version in both directions."""
+
+    release = "0.2.0"
 
 
 def answer(node: Served, token: str) -> int:
@@ -28,32 +29,18 @@ def issue(node: Served, name: str) -> str:
     return run(node.directory, "web", "token", "--desk", name).stdout.strip().split("#token=")[1]
 
 
-def restart(cluster: ServedCluster, node: Served, version: Path) -> None:
-    node.stop()
-    node.code = version
-    node.start()
-    eventually(cluster.settled)
-
-
 @pytest.mark.nightly
 def test_help_desk_links_stay_valid_after_an_upgrade(tmp_path: Path, installed: Callable[[str], Path]) -> None:
-    released = installed("0.2.0")
-    with ServedCluster(tmp_path, 2, DowngradableWebServed) as cluster:
-        new = cluster.nodes[0]
-        old = cluster.grow()
-        eventually(cluster.settled)
-        restart(cluster, old, released)
-        assert run(old.directory, "web", "revoke").returncode == 0
-        former = issue(old, "Ann")
-        shared = issue(new, "Bob")
-        withdrawn = issue(new, "Cy")
-        new.client.withdraw_desk_link(withdrawn.split(".")[1])
-        eventually(cluster.settled)
-        assert [answer(new, former), answer(old, former)] == [401, 200]
-        assert [answer(new, shared), answer(old, shared)] == [200, 401]
-
-        restart(cluster, old, ROOT)
-        assert [answer(old, token) for token in (former, shared, withdrawn)] == [200, 200, 401]
-        assert run(old.directory, "web", "revoke").returncode == 0
-        assert [answer(old, token) for token in (former, shared)] == [401, 401]
-        eventually(lambda: answer(new, shared) == 401)
+    with ServedCluster(tmp_path, 1, DowngradableWebServed) as cluster:
+        (node,) = cluster.nodes
+        node.stop()
+        node.code = installed(node.release)
+        node.start()
+        former = issue(node, "Ann")
+        node.stop()
+        node.code = ROOT
+        node.start()
+        tokens = (former, issue(node, "Bob"))
+        assert [answer(node, token) for token in tokens] == [200, 200]
+        assert run(node.directory, "web", "revoke").returncode == 0
+        assert [answer(node, token) for token in tokens] == [401, 401]

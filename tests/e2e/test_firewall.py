@@ -71,7 +71,7 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     # The preflight names the foreign rule that keeps the members out, and the command that mends it; it edits nothing.
     before = lasting_rules(ruleset(four, 1))
     place = ("--node", first.name, "--listen", first.address, "--advertise", first.address)
-    begun = first.command("init", "--name", "e2e", "--lab", *place)
+    begun = first.command("init", "--name", "e2e", *place)
     assert begun.returncode == 0, begun.stderr
     assert MEND in begun.stderr, begun.stderr
     assert lasting_rules(ruleset(four, 1)) == before

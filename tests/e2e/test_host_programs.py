@@ -53,7 +53,7 @@ WEB_SERVERS = {
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    with ServedCluster(tmp_path_factory.mktemp("node"), 1, WithWorkers, lab=True) as cluster:
+    with ServedCluster(tmp_path_factory.mktemp("node"), 1, WithWorkers) as cluster:
         (only,) = cluster.nodes
         retried(lambda: only.client.config.set("gateway/banner", "hello"), "the banner is set")
         yield only

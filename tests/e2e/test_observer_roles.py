@@ -8,7 +8,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Node, backup
-from raftcluster.errors import Rejected
+from raftcluster.errors import TryAgain
 from tests.support import commands
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually, free_ports
@@ -20,8 +20,8 @@ def test_voter_demoted_while_down_rejoins_as_an_observer(tmp_path: Path) -> None
     with Cluster(tmp_path, 3) as cluster:
         first, second, _ = cluster.nodes.values()
         cluster.stop(2)
-        eventually(lambda: len(first.mesh.links()) == 1, SECONDS, "the link is down")
-        with pytest.raises(Rejected, match="down: mx2") as refused:
+        eventually(lambda: len(first._mesh.links()) == 1, SECONDS, "the link is down")
+        with pytest.raises(TryAgain, match="down: mx2") as refused:
             first.members.set_role("mx1", "observer")
         assert refused.value.code == "would-lose-quorum"
         first.members.set_role("mx2", "observer", deadline=SECONDS)
@@ -41,8 +41,8 @@ def test_voter_demoted_while_down_rejoins_as_an_observer(tmp_path: Path) -> None
 
         # An observer is no reserve for a lost quorum, but a cluster can be recovered from it.
         cluster.stop(1)
-        eventually(lambda: len(first.mesh.links()) == 1, SECONDS, "the link is down")
-        with pytest.raises(Rejected, match="only 1 of 2 voters are up"):
+        eventually(lambda: len(first._mesh.links()) == 1, SECONDS, "the link is down")
+        with pytest.raises(TryAgain, match="only 1 of 2 voters are up"):
             first.members.set_role("mx2", "voter")
         cluster.stop(0)  # While it answers, its last change may be one that the observer lacks, which stops a recovery.
         cluster.stop(2)
@@ -72,6 +72,6 @@ def test_cli_can_add_an_observer_and_change_its_role(tmp_path: Path) -> None:
         assert service.node.members.log()[0].subject.endswith("as an observer")
         assert service.node.members.get("web1").role == "observer"
         with Node.open(tmp_path / "web1", nameservers="none", ready_seconds=SECONDS):
-            eventually(service.node.mesh.links, SECONDS, "a link")
+            eventually(service.node._mesh.links, SECONDS, "a link")
             assert run("mx1", "members", "role", "web1", "voter") == "web1 has the role voter\n"
             assert len(service.node.status()["voters"]) == 2

@@ -69,7 +69,7 @@ def name_server_with_only_ipv6(hosts, number, address):
 
 
 def form(first, second, undo):
-    first.output_of("init", "--name", "e2e", "--lab", "--node", "mx1.test")
+    first.output_of("init", "--name", "e2e", "--node", "mx1.test")
     undo.callback(first.stop)
     first.serve()
     token = first.output_of("invite", "mx2.test")

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from docs.generators import cli_page
-from docs.site import redirects
 from raftcluster.cli.main import main
 from raftcluster.hosts.installation.paths import PACKAGE_UNIT
 from tests.e2e.hosts import Hosts
@@ -75,12 +74,6 @@ def test_package_contains_the_manual_pages_referenced_in_messages(unpacked: Path
     named = set(re.findall(r"docs/[\w/-]+\.md", sources))
     assert "docs/mail/mail-log.md" in named
     assert [path for path in named if not (unpacked / MANUAL / path).is_file()] == []
-
-
-def test_package_has_a_redirect_for_each_moved_page(unpacked: Path) -> None:
-    packaged = {path: (unpacked / MANUAL / path).read_text() for path in redirects.pages()}
-    assert packaged == redirects.pages()
-    assert "(cluster/repair.md#rejoin)" in packaged[Path("docs/operate.md")]
 
 
 def test_packaged_manual_has_no_broken_links(unpacked: Path) -> None:

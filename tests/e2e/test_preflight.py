@@ -216,7 +216,7 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
     assert "mx3.test: EXAMPLE.ORG; mx2.test: standalone" in said
 
     # A member of another cluster is reported, and this host is skipped. The checks have rows for both.
-    two.output_of(COMMAND, "init", "--name", "lab", "--node", "mx2.test", "--no-firewall", "--lab")
+    two.output_of(COMMAND, "init", "--name", "lab", "--node", "mx2.test", "--no-firewall")
     one.write(f"{KEYS}/known_hosts", ssh.known({name: site.keys[name] for name in ("mx2.test", "mx3.test")}))
     code, report, said = site.command("preflight", "mx2.test", "mx3.test", "mx4.test", "nowhere.test")
     found = failed(report)

@@ -40,7 +40,7 @@ def peak_bytes(node: Served) -> int:
 
 @pytest.mark.nightly
 def test_memory_stays_bounded_while_quarantining_many_large_messages(tmp_path: Path) -> None:
-    with ServedCluster(tmp_path, 2, Holding, lab=True) as cluster, ExitStack() as stack:
+    with ServedCluster(tmp_path, 2, Holding) as cluster, ExitStack() as stack:
         taking = cluster.nodes[0]
         copying = cluster.admit()
         host, port = taking.client.status()["quarantine"]["address"].split(":")

@@ -104,6 +104,20 @@ def test_uninstall_keeps_shared_tables(tmp_path: Path) -> None:
         assert machine.run("id", "raftcluster").returncode != 0
 
 
+def test_uninstall_waits_for_the_files_of_the_node_and_keeps_those_of_the_operator(tmp_path: Path) -> None:
+    with bare(tmp_path, 1, 0) as site:
+        (machine,) = site.machines
+        machine.run("rm", "-rf", PLACE.directory)
+        installed(machine)
+        machine.output_of("touch", f"{PLACE.directory}/last.backup", f"{PLACE.directory}/events.log.1")
+        machine.output_of(f"{PLACE.prefix}/uninstall", "destroyed")
+        assert machine.run("test", "-e", PLACE.prefix).returncode == 0
+        machine.output_of("rm", f"{PLACE.directory}/events.log.1")
+        machine.output_of(f"{PLACE.prefix}/uninstall", "destroyed")
+        assert machine.run("test", "-e", PLACE.prefix).returncode != 0
+        assert machine.output_of("ls", PLACE.directory).split() == ["destroyed", "last.backup"]
+
+
 def test_uninstall_keeps_the_service_user_if_it_still_owns_files(tmp_path: Path) -> None:
     with bare(tmp_path, 1, 0) as site:
         (machine,) = site.machines

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import shutil
+import subprocess
 import sys
 from functools import partial
 from pathlib import Path
@@ -10,11 +12,14 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from raftcluster.hosts.installation.artefact import seal
 from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS
 from raftcluster.hosts.remote.hostkeys import HostKey
+from raftcluster.internal.old_releases import UPGRADE_REMEDY
 from raftcluster.internal.version import VERSION
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, SshSite, bare, changed, traces
+from tests.released.releases import extract
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
@@ -50,7 +55,7 @@ def key_login_options(artefact: Path, *words: str) -> list[str]:
 @pytest.mark.timeout(900)
 def test_setup_resumes_after_being_killed_at_each_step(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 3, 3) as site:
-        asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", "--lab", *site.names]
+        asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", *site.names]
         # The hosts are prepared concurrently, so each of those steps is interrupted at whichever host is first.
         for line in (".test  copy", ".test  install", ".test  switch", "mx1.test  create", "mx2.test  join"):
             assert site.until(line, "setup", *asked, given=PASSWORD), line
@@ -64,7 +69,7 @@ def test_setup_resumes_after_being_killed_at_each_step(tmp_path: Path, artefact:
 @pytest.mark.timeout(900)
 def test_setup_recovers_when_a_host_crashes_before_persisting_its_join(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2) as site:
-        two, asked = site.machines[1], key_login_options(artefact, "--name", "mail", "--lab", *site.names)
+        two, asked = site.machines[1], key_login_options(artefact, "--name", "mail", *site.names)
         # The joiner writes before.json, VERSION, join.json, its key and its request before it asks to join. The next
         # file holds a part of the answer.
         two.write("/root/.ssh/environment", f"RAFTCLUSTER_FAILPOINT=file.rename.before:{FILES_OF_A_JOINER + 1}\n")
@@ -134,7 +139,7 @@ def test_setup_connects_to_hosts_using_ssh_config(tmp_path: Path, artefact: Path
         asked = key_login_options(artefact, *(f"--accept-host-key={key}" for key in keys))
         first.write(OPTIONS, "RAFTCLUSTER_OPTIONS='--quarantine 127.0.0.1:9779 --quarantine-size 1G'\n")
 
-        code, told, said = site.command("setup", *asked, "--name", "mail", "--lab", "First")
+        code, told, said = site.command("setup", *asked, "--name", "mail", "First")
         assert code == 0, (told, said)
         code, told, said = site.command("setup", *asked, "First", "mx2.test")
         assert code == 0, (told, said)
@@ -187,7 +192,7 @@ def test_push_command_performs_a_rolling_install_and_upgrade(tmp_path: Path, art
         assert code == 0, said
         assert two.run("sh", "-c", there).stdout == bare_host, said
 
-        code, told, said = site.command("setup", *key_login_options(artefact, "--name", "mail", "--lab", "mx1.test"))
+        code, told, said = site.command("setup", *key_login_options(artefact, "--name", "mail", "mx1.test"))
         assert code == 0, (told, said)
         before = told["artefact"][:16]
         for name in ("id", "known_hosts"):
@@ -230,7 +235,7 @@ def test_push_command_performs_a_rolling_install_and_upgrade(tmp_path: Path, art
         there_still = two.output_of(f"{PREFIX}/bin/raftcluster", "version")
         assert told["artefact"] in there_still
         assert two.run("id", "raftcluster").returncode == 0
-        code, told, said = site.command("setup", *key_login_options(newer, "--name", "next", "--lab", *site.names))
+        code, told, said = site.command("setup", *key_login_options(newer, "--name", "next", *site.names))
         assert code == 0, (told, said)
         assert {str(each["done"]) for each in told["hosts"]} == {"['join', 'start', 'verify']"}
         assert "two hosts: if one host fails, the other greylists, passes or defers mail" in said
@@ -276,7 +281,7 @@ def test_greylisting_stays_active_while_two_hosts_are_upgraded(tmp_path: Path, a
     newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
     program = f"{PREFIX}/bin/raftcluster"
     with bare(tmp_path, 2, 2, systemd=2) as site:
-        setup = ["--name", "mail", "--lab", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
+        setup = ["--name", "mail", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
         code, told, said = site.command("setup", *key_login_options(artefact, *setup))
         print(said)
         assert code == 0, (told, said)
@@ -306,7 +311,7 @@ def test_three_node_cluster_can_be_upgraded_under_mail_load(tmp_path: Path, arte
     newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
     with bare(tmp_path, 3, 3) as site:
         before = {machine.name: traces(machine) for machine in site.machines}
-        setup = ["--name", "mail", "--lab", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
+        setup = ["--name", "mail", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
         code, told, said = site.command("setup", *key_login_options(artefact, *setup))
         assert code == 0, (told, said)
         wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=defer", "auto_allow=0"]
@@ -341,3 +346,48 @@ def as_before(machine: Machine, before: str) -> bool:
 def running(site: SshSite, number: int) -> str:
     """The release that runs on a machine."""
     return site.machines[number].output_of("readlink", f"{PREFIX}/current").strip().removeprefix("releases/")
+
+
+def artefact_of(release: str, artefact: Path, folder: Path) -> Path:
+    """Return a wheelhouse of the release, with the dependencies that `artefact` has."""
+    source, wheelhouse = folder / "source", folder / release
+    source.mkdir()
+    extract(release, source)
+    shutil.copytree(artefact, wheelhouse, ignore=shutil.ignore_patterns("raftcluster-*.whl"))
+    options = ["--quiet", "--no-deps", "--no-build-isolation", f"--wheel-dir={wheelhouse / 'wheels'}"]
+    subprocess.run([sys.executable, "-m", "pip", "wheel", *options, source], check=True)
+    seal(wheelhouse)
+    return wheelhouse
+
+
+@pytest.mark.timeout(900)
+def test_hosts_older_than_1_0_are_upgraded_only_once_all_are_stopped(tmp_path: Path, artefact: Path) -> None:
+    old = artefact_of("0.9.1", artefact, tmp_path)
+    with bare(tmp_path, 3, 3) as site:
+        *members, spare = site.names
+        code, told, said = site.command("setup", *key_login_options(old, "--name", "mail", *members))
+        assert code == 0, (told, said)
+
+        def releases() -> list[str]:
+            return [each.run("ls", f"{PREFIX}/releases").stdout for each in site.machines]
+
+        def stop(number: int) -> None:
+            site.machines[number].output_of("sh", "-c", "kill -TERM $(cat /var/lib/raftcluster/LOCK)")
+            status = [f"{PREFIX}/bin/raftcluster", "status"]
+            eventually(lambda: "is stopped" in site.machines[number].run(*status).stdout, what="the node has stopped")
+
+        def assert_refused(*words: str) -> None:
+            code, told, said = site.command("push", *key_login_options(artefact, *words))
+            assert code != 0
+            assert UPGRADE_REMEDY in f"{told} {said}"
+            assert releases() == before
+
+        before = releases()
+        assert_refused("--upgrade", *members)
+        assert_refused(members[0], spare)
+        stop(0)
+        assert_refused("--upgrade", *members)
+        stop(1)
+        code, told, said = site.command("push", *key_login_options(artefact, "--upgrade", *members))
+        assert code == 0, (told, said)
+        eventually(lambda: [each["version"] for each in site.status()["members"]] == [VERSION] * 2)

@@ -33,7 +33,7 @@ head -n 1 <&3
 @pytest.mark.timeout(600)
 def test_setup_creates_a_cluster_on_fresh_hosts(tmp_path: Path, artefact: Path, system_log: SystemLog) -> None:
     with bare(tmp_path, 3, 1, systemd=1) as site, secrets.Watch(PASSWORD, secrets.TOKEN) as watch:
-        asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", "--lab", *site.names]
+        asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", *site.names]
 
         site.machines[0].output_of("usermod", "--shell", "/usr/bin/tcsh", USER)
         site.machines[0].write(f"/home/{USER}/.cshrc", "echo Welcome\n")

@@ -30,7 +30,7 @@ class Mail:
 
     def __init__(self, folder: Path) -> None:
         self.node = LongDeadlineServed("mx1", folder, *free_ports(2))
-        self.node.init(lab=True, firewall=False)
+        self.node.init(firewall=False)
         self.node.start()
         self._clients = [PolicyClient(self.node.policy) for _ in range(CONNECTIONS)]
         self._number = count(1)
@@ -53,7 +53,7 @@ class Mail:
 
     def set(self, **settings: Any) -> None:
         for name, value in settings.items():
-            self.node.client.config.set_local(f"local/maillog/{name}", value)
+            self.node.client.config.local.set(f"local/maillog/{name}", value)
 
     def log(self) -> dict[str, Any]:
         """What `raftcluster status` says of the mail log."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 @pytest.fixture
 def two(tmp_path: Path) -> Iterator[served.ServedCluster]:
-    with served.ServedCluster(tmp_path, 2, served.Downgradable) as cluster:
+    with served.ServedCluster(tmp_path, 2) as cluster:
         cluster.grow()
         eventually(cluster.settled, served.SECONDS)
         yield cluster
@@ -39,19 +39,4 @@ def test_node_demotes_itself_on_shutdown_by_default(two: served.ServedCluster, m
     eventually(lambda: voters(second) == 2 and two.settled(), served.SECONDS)
 
     assert first.stop() == 0
-    assert voters(second) == 2
-
-
-def test_stopping_node_remains_a_voter_if_its_peer_runs_an_old_version(
-    two: served.ServedCluster, installed: Callable[[str], Path]
-) -> None:
-    first, second = two.nodes
-    assert second.stop() == 0
-    assert voters(first) == 1
-    second.code = installed("0.2.0")
-    second.start()
-    eventually(lambda: voters(second) == 2 and two.settled(), served.SECONDS)
-
-    assert first.stop() == 0
-    assert "is stopping with its vote, because mx2 runs a version that cannot take over alone" in first.log()
     assert voters(second) == 2

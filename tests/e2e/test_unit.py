@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from docs.generators import unit_file
-from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.paths import COMMAND, DIRECTORY, MARKS, OPTIONS, UNIT
 from raftcluster.internal.version import VERSION
 from tests.e2e.acceptance.manual import Section
@@ -107,14 +106,6 @@ def test_alarm_command_can_send_mail_but_cannot_write_to_etc(machine: Machine) -
         "nft", "table inet other { chain in { type filter hook input priority 0; tcp dport 9777 drop; }; }"
     )
     eventually(lambda: "Read-only file system" in machine.run("cat", f"/var/mail/{USER}").stdout)
-
-
-def test_switching_to_an_old_release_sets_the_systemd_type_to_exec(machine: Machine) -> None:
-    current = Path(machine.output_of("readlink", f"{PREFIX}/current").strip()).name
-    machine.write(f"{PREFIX}/releases/older/installed", "")
-    for release, kind in (("older", "exec"), (current, "notify")):
-        machine.output_of("sh", "-c", scripts.HEAD + scripts.SWITCH, "sh", PREFIX, DIRECTORY, release)
-        assert unit_property(machine, "Type") == kind
 
 
 def test_status_explains_why_the_service_does_not_answer(machine: Machine) -> None:

@@ -209,17 +209,17 @@ def listener(path: Path) -> socket.socket:
 
 
 def test_events_go_to_syslog_if_journald_is_unavailable(tmp_path: Path) -> None:
-    outlet = SystemLog(journal=str(tmp_path / "journal"), syslog=str(tmp_path / "log"))
-    assert outlet.send(event()) == "", "nobody runs"
+    system_log = SystemLog(journal=str(tmp_path / "journal"), syslog=str(tmp_path / "log"))
+    assert system_log.send(event()) == "", "nobody runs"
     with listener(tmp_path / "log") as daemon:
-        assert outlet.send(event()) == "syslog"
+        assert system_log.send(event()) == "syslog"
         assert daemon.recv(65536) == syslog_line(event(), os.getpid())
         with listener(tmp_path / "journal") as journal:
-            assert outlet.send(event()) == "journal"
+            assert system_log.send(event()) == "journal"
             assert journal.recv(65536) == journal_datagram(event())
-        assert outlet.send(event()) == "syslog", "a socket that nobody listens at"
+        assert system_log.send(event()) == "syslog", "a socket that nobody listens at"
         sent = 0
-        while outlet.send(event()) == "syslog":
+        while system_log.send(event()) == "syslog":
             sent += 1
             assert sent < 100_000
     assert sent > 0, "a daemon that does not read holds up nobody"
@@ -228,8 +228,8 @@ def test_events_go_to_syslog_if_journald_is_unavailable(tmp_path: Path) -> None:
 def test_large_event_is_sent_to_journald_as_a_sealed_memfd(tmp_path: Path) -> None:
     large = event("node-failed", reason="x" * 500_000)
     with listener(tmp_path / "journal") as journal:
-        outlet = SystemLog(journal=str(tmp_path / "journal"), syslog=None)
-        assert outlet.send(large) == "journal"
+        system_log = SystemLog(journal=str(tmp_path / "journal"), syslog=None)
+        assert system_log.send(large) == "journal"
         data, ancillary, _, _ = journal.recvmsg(10, socket.CMSG_SPACE(4))
     ((_, _, passed),) = ancillary
     (descriptor,) = array.array("i", passed)
@@ -276,8 +276,8 @@ def test_large_event_is_not_sent_to_the_journal_if_memfd_create_fails(
 
     monkeypatch.setattr(os, "memfd_create", none, raising=False)  # Some builds of Python lack it.
     with listener(tmp_path / "journal"):
-        outlet = SystemLog(journal=str(tmp_path / "journal"), syslog=None)
-        assert outlet.send(event("node-failed", reason="x" * 500_000)) == ""
+        system_log = SystemLog(journal=str(tmp_path / "journal"), syslog=None)
+        assert system_log.send(event("node-failed", reason="x" * 500_000)) == ""
 
 
 def test_event_log_line_contains_a_checksum_and_a_json_object(tmp_path: Path) -> None:

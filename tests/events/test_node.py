@@ -40,7 +40,7 @@ def test_lifecycle_events_are_recorded_and_printed_by_the_cli(tmp_path: Path) ->
         stranger = raftcluster.join
         with pytest.raises(Rejected) as caught:
             stranger(
-                tmp_path / "mx1", address=node.mesh.address, token=str(token), node="mx1", listen=("127.0.0.1", 1),
+                tmp_path / "mx1", address=node._mesh.address, token=str(token), node="mx1", listen=("127.0.0.1", 1),
                 product="mta/1.0",
             )  # fmt: skip
         assert caught.value.code == "token-name"
@@ -76,7 +76,7 @@ def test_join_and_removal_logs_identify_members_by_name(tmp_path: Path, caplog: 
             eventually(lambda: "leader-changed" in names(tmp_path / "mx1"))
             eventually(lambda: "member-promoted" in names(tmp_path / "mx0"))
             first.members.remove("mx1")
-            eventually(lambda: second.id not in first.mesh.peers and not first.mesh.links())
+            eventually(lambda: second.id not in first._mesh.peers and not first._mesh.links())
     assert any(line.startswith("link to mx1 is down") for line in caplog.messages)
     for node in (first, second):
         assert not [line for line in caplog.messages if node.id in line.replace(f"{node.name} ({node.id})", "")]

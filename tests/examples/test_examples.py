@@ -31,7 +31,7 @@ CLIENT = b"client.test\x004\x00\x19192.0.2.7\x00"
 
 @pytest.fixture
 def gateway(tmp_path: Path) -> Iterator[Gateway]:
-    with ServedCluster(tmp_path, 1, Gateway, lab=True) as cluster:
+    with ServedCluster(tmp_path, 1, Gateway) as cluster:
         (node,) = cluster.nodes
         assert isinstance(node, Gateway)
         eventually(lambda: node.client.status()["leader"], SECONDS, "it leads")

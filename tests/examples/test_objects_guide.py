@@ -174,13 +174,13 @@ def test_two_rate_limiters_have_independent_counters(load: Load, start: Callable
     for _ in range(5):
         for _ in range(5):
             messages.send("anna")
-        with pytest.raises(RateExceeded, match="minute/anna"):
+        with pytest.raises(RateExceeded, match="5 in 60 s"):
             messages.send("anna")
         cluster.advance(62)
-    assert messages.take("hour/anna", 75, limit=100, seconds=3600) == 0
-    with pytest.raises(RateExceeded, match="hour/anna"):
+    assert messages.take("anna", 75, limit=100, seconds=3600) == 0
+    with pytest.raises(RateExceeded, match="100 in 3600 s"):
         messages.send("anna")
-    assert messages.used("minute/anna") == 0
+    assert messages.used("anna", 60) == 0
 
 
 def test_mailbox_example_keeps_a_total_for_each_user(load: Load) -> None:
@@ -346,7 +346,7 @@ def test_migrated_classes_read_rows_written_by_the_previous_version(
 
 
 def assert_not_enabled(write: Callable[[], object]) -> None:
-    with pytest.raises(raftcluster.Rejected) as refusal:
+    with pytest.raises(raftcluster.TryAgain) as refusal:
         write()
     assert refusal.value.code == "not-enabled"
 

@@ -353,11 +353,11 @@ def test_stale_firewall_table_is_removed_once_no_other_node_uses_the_port(fixtur
         fixture.kernel.apply([*NodeTable(former, port).creation(), *NodeTable(elsewhere, 1).creation()])
         with socket.create_server(("127.0.0.2", port)):
             fixture.reconciler.step()
-        said = fixture.reconciler.troubles()["firewall-foreign"]
+        said = fixture.reconciler.alarms()["firewall-foreign"]
         assert "a port of its own" in said
         assert "nft insert" not in said
         fixture.reconciler.step()
-    assert fixture.reconciler.troubles() == {}
+    assert fixture.reconciler.alarms() == {}
     assert [each["table"]["name"] for each in fixture.kernel.objects if "table" in each] == [elsewhere, NAME]
 
 
@@ -442,7 +442,7 @@ def test_third_party_rules_that_block_the_cluster_port_raise_an_alarm(fixture: R
     foreign = {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}}
     fixture.kernel.objects.append(foreign)
     fixture.reconciler.step()
-    assert "iptables -I INPUT -p tcp --dport 9777 -j ACCEPT" in fixture.reconciler.troubles()["firewall-foreign"]
+    assert "iptables -I INPUT -p tcp --dport 9777 -j ACCEPT" in fixture.reconciler.alarms()["firewall-foreign"]
     assert foreign in fixture.kernel.objects
 
 
@@ -450,7 +450,7 @@ def test_lagging_node_still_detects_a_blocked_port(fixture: ReconcilerFixture) -
     def alarms_after_a_step() -> list[str]:
         with pytest.raises(Unavailable):
             fixture.reconciler.step()
-        return list(fixture.reconciler.troubles())
+        return list(fixture.reconciler.alarms())
 
     foreign = {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}}
     fixture.reconciler.step()
@@ -468,11 +468,11 @@ def test_repeated_nft_failure_is_reported_once(fixture: ReconcilerFixture) -> No
     fixture.reconciler.step()
     fixture.reconciler.step()
     assert fixture.new_events() == ["firewall-failed"]
-    assert "not permitted" in fixture.reconciler.troubles()["firewall"]
+    assert "not permitted" in fixture.reconciler.alarms()["firewall"]
     fixture.kernel.failure = None
     fixture.reconciler.step()
     assert fixture.new_events() == ["firewall-created"]
-    assert fixture.reconciler.troubles() == {}
+    assert fixture.reconciler.alarms() == {}
 
 
 def test_firewall_table_is_restored_from_saved_addresses_after_a_restart(fixture: ReconcilerFixture) -> None:
@@ -576,10 +576,10 @@ def test_third_party_rules_raise_an_alarm_only_if_known_to_block_members(
     fixture.reconciler.step()
     (uncertain,) = fixture.reconciler.state()["uncertain"]
     assert "cannot determine" in uncertain
-    assert fixture.reconciler.troubles() == {}
+    assert fixture.reconciler.alarms() == {}
     fixture.wanted = WantedRules({"n2": "2001:db8::2"})
     fixture.reconciler.step()
-    assert "ip6tables -I" in fixture.reconciler.troubles()["firewall-foreign"]
+    assert "ip6tables -I" in fixture.reconciler.alarms()["firewall-foreign"]
 
 
 def test_firewall_allows_an_invited_address_until_the_member_is_removed() -> None:

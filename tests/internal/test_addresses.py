@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from raftcluster import PostfixUse, Rejected
 from raftcluster.cli.common import Address
 from raftcluster.hosts.discovery import dns_records, named_hosts
+from raftcluster.hosts.discovery.named_hosts import BadHost
 from raftcluster.internal.arguments import host_of, split_address, to_address
 from raftcluster.lifecycle.forming import roster
 from raftcluster.mail.greylist.dns.nameservers import Nameservers, client_address
@@ -24,7 +25,7 @@ from raftcluster.mail.postfix.use import to_endpoint
 from raftcluster.transport import sockets
 
 Reader = Callable[[str], Any]
-REFUSALS = (Rejected, click.BadParameter)
+REFUSALS = (Rejected, BadHost, click.BadParameter)
 
 
 def name_server(text: str) -> tuple[str, int]:

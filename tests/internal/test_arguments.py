@@ -136,7 +136,7 @@ def test_address_and_feature_arguments_accept_plain_strings(tmp_path: Path) -> N
     raftcluster.restore(tmp_path / "3", tmp_path / "backup", node="mx3", listen=first, features="quota")
     raftcluster.readdress(tmp_path / "3", second)
     with Node.open(tmp_path / "3", features=["quota"], ready_seconds=0) as node:
-        assert "{}:{}".format(*node.mesh.address) == second
+        assert "{}:{}".format(*node._mesh.address) == second
 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1", "::1", "127.0.0.1:70000", ":9777", 9777, None, ("127.0.0.1", "smtp")])

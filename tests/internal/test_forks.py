@@ -152,7 +152,7 @@ def test_links_to_other_members_survive_forks(tmp_path: Path) -> None:
         for _ in range(5):
             assert in_fork(lambda: [node.close() for node in cluster.nodes.values()]) == 0
             cluster.nodes[0].config.set("a/b", 1)
-        eventually(lambda: all(len(node.mesh.links()) == 1 for node in cluster.nodes.values()), what="both are linked")
+        eventually(lambda: all(len(node._mesh.links()) == 1 for node in cluster.nodes.values()), what="both are linked")
 
 
 def test_fork_does_not_close_application_file_descriptors(tmp_path: Path) -> None:

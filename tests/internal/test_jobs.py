@@ -36,7 +36,7 @@ def test_only_persistent_failures_raise_an_alarm(history: list[str | float]) -> 
             jobs.advance(float(event), has_outage=False)
             ages_of_failures = [age + float(event) for age in ages_of_failures]
         keeps_failing = len(ages_of_failures) >= FAILURES and ages_of_failures[0] >= FAILING_SECONDS
-        assert bool(jobs.troubles()) == keeps_failing
+        assert bool(jobs.alarms()) == keeps_failing
 
 
 @given(st.lists(st.integers(0, 2 * int(HANG_SECONDS))))
@@ -47,9 +47,9 @@ def test_job_is_reported_as_hung_only_while_it_makes_no_progress(gaps: list[int]
         for gap in gaps:
             job.note_progress()
             jobs.advance(gap, has_outage=False)
-            assert bool(jobs.troubles()) == (gap >= HANG_SECONDS)
+            assert bool(jobs.alarms()) == (gap >= HANG_SECONDS)
     jobs.advance(1000, has_outage=False)
-    assert jobs.troubles() == []
+    assert jobs.alarms() == []
 
 
 def fail_often(job: Job, error: Exception) -> None:
@@ -66,7 +66,7 @@ def test_job_failures_during_a_cluster_outage_raise_no_alarm() -> None:
         fail_often(job, ValueError())
         jobs.advance(1, has_outage=False)
         jobs.advance(FAILING_SECONDS, has_outage=False)
-        assert jobs.troubles() == []
+        assert jobs.alarms() == []
 
 
 def test_job_failure_alarm_stays_active_during_an_outage() -> None:
@@ -74,7 +74,7 @@ def test_job_failure_alarm_stays_active_during_an_outage() -> None:
     fail_often(Job(jobs, "it is not done"), ValueError())
     jobs.advance(FAILING_SECONDS, has_outage=False)
     jobs.advance(1, has_outage=True)
-    assert jobs.troubles() == [("background", "it is not done: the attempts keep failing with ValueError")]
+    assert jobs.alarms() == [("background", "it is not done: the attempts keep failing with ValueError")]
 
 
 def run_probes(jobs: Jobs, seconds: float) -> None:
@@ -99,10 +99,10 @@ def test_failed_job_alarm_persists_until_the_fault_is_fixed(attempts: int, secon
     for _ in range(attempts):
         job.note_failure(faults[0])
     run_probes(jobs, FAILING_SECONDS + seconds)
-    assert "Read-only file system" in job.trouble
+    assert "Read-only file system" in job.problem
     faults.clear()
     run_probes(jobs, PROBE_SECONDS)
-    assert not job.trouble
+    assert not job.problem
     jobs.advance(PROBE_SECONDS, has_outage=False)
     assert jobs.due_probes() == []
 
@@ -112,14 +112,14 @@ def test_successful_health_probe_does_not_mask_repeated_job_failures() -> None:
     job = Job(jobs, "it is not done", probe=lambda: None)
     for _ in range(FAILURES):
         run_probes(jobs, 10 * QUIET_SECONDS)
-        assert not job.trouble
+        assert not job.problem
         job.note_failure(ValueError())
     run_probes(jobs, QUIET_SECONDS - PROBE_SECONDS)
-    assert job.trouble
+    assert job.problem
     run_probes(jobs, PROBE_SECONDS)
-    assert not job.trouble
+    assert not job.problem
     job.note_failure(ValueError())
-    assert job.trouble
+    assert job.problem
 
 
 def test_alarm_does_not_leak_the_error_message() -> None:
@@ -128,5 +128,5 @@ def test_alarm_does_not_leak_the_error_message() -> None:
         job = Job(jobs, "it is not done")
         fail_often(job, error)
         jobs.advance(FAILING_SECONDS, has_outage=False)
-        assert job.trouble
-        assert "secret" not in job.trouble
+        assert job.problem
+        assert "secret" not in job.problem

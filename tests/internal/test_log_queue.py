@@ -2,13 +2,13 @@
 
 import asyncio
 import logging
-import math
 import subprocess
 import sys
 import threading
+import time
 import traceback
 import unittest  # noqa: TID251 - Applications test with assertLogs.
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from contextvars import ContextVar
 from types import SimpleNamespace
 
@@ -19,14 +19,14 @@ from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.reporting import log_queue
 from raftcluster.internal.reporting.log_queue import process_queue
-from raftcluster.internal.reporting.loggers import get_logger, queue_foreign_loggers, queued_logging
+from raftcluster.internal.reporting.loggers import get_logger, get_queued_logger, queue_foreign_loggers
 from raftcluster.internal.retries import request_ids
-from raftcluster.mail.greylist.machine.check import Mail
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
 SECONDS = 30
 log = get_logger("raftcluster.example")
+queued = get_queued_logger(log.name)
 
 
 class HangingHandler(logging.Handler):
@@ -104,82 +104,14 @@ def test_log_handler_can_call_the_node_without_deadlocking(tmp_path, handler, ca
     assert any(each.getMessage().startswith("node-stopped") for each in handler.records)
 
 
-@pytest.mark.slow
-def test_logging_is_synchronous_in_a_test_cluster(handler, monkeypatch):
-    def log_and_read_records():
-        log.warning("at once")
-        return [each.msg for each in handler.records]
-
-    monkeypatch.setattr(log_queue, "TEST_GRACE_SECONDS", SECONDS)
-    handler.thawed.set()
-    handler.take_over()
-    with testing.Cluster(1, mail=False, replay=False):
-        assert on_library_thread(log_and_read_records) == ["at once"]
-
-
-MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
-MAILS = [Mail(MAIL["client"], None, MAIL["sender"], MAIL["recipient"])]
-CHECKS = {
-    "check": lambda greylist: greylist.check(**MAIL),
-    "acheck": lambda greylist: asyncio.run(greylist.acheck(**MAIL)),
-    "submit": lambda greylist: greylist.submit(lambda *_: None, **MAIL),
-    "check_many": lambda greylist: greylist.check_many(MAILS),
-    "acheck_many": lambda greylist: asyncio.run(greylist.acheck_many(MAILS)),
-    "submit_many": lambda greylist: greylist.submit_many(lambda *_: None, MAILS),
-}
-
-
-@contextmanager
-def no_handler_and_no_wait(handler, monkeypatch):
-    """Assert that the block logs, and that its thread neither runs the handler nor waits for the queue."""
-    caller, threads, waiters = threading.current_thread(), [], []
-    handler.filters = [lambda _: threads.append(threading.current_thread())]
-    handler.take_over()
-    with monkeypatch.context() as patch:
-        patch.setattr(process_queue(), "_grace_renewal", -math.inf)
-        patch.setattr(process_queue(), "_grace_failed_at", None)
-        patch.setattr(process_queue(), "_tests", set())
-        patch.setattr(process_queue(), "_wait", lambda _: waiters.append(threading.current_thread()))
-        yield
-    eventually(lambda: threads)
-    assert caller not in threads
-    assert caller not in waiters
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("call", CHECKS)
-def test_check_of_a_worker_without_its_node_runs_no_handler(handler, tmp_path, monkeypatch, call):
-    monkeypatch.setattr("raftcluster.mail.greylist.worker._warnings._seconds", 0)
-    with Worker(tmp_path / "absent.sock", patience=0.01) as worker, no_handler_and_no_wait(handler, monkeypatch):
-        CHECKS[call](worker.greylist)
-
-
-@pytest.mark.slow
-def test_check_of_a_node_runs_no_handler_whatever_logs_in_it(handler, monkeypatch):
-    with testing.Cluster(1, replay=False) as cluster:
-        greylist = cluster[0].greylist
-        prepare = greylist._pipeline.prepare
-
-        def log_and_prepare(*arguments):
-            log.warning("plain")
-            with queued_logging():
-                log.warning("queued")
-            return prepare(*arguments)
-
-        monkeypatch.setattr(greylist._pipeline, "prepare", log_and_prepare)
-        for check in CHECKS.values():
-            with no_handler_and_no_wait(handler, monkeypatch):
-                check(greylist)
-
-
-def test_check_does_not_stand_in_for_a_queue_without_a_thread(monkeypatch):
+def test_only_a_flush_stands_in_for_a_queue_without_a_thread(monkeypatch):
     def refuse(*_):
         raise RuntimeError("can't start new thread")
 
     monkeypatch.setattr(log_queue, "start_without_context", refuse)
     queue, delivered = log_queue.LogQueue(), []
     record = logging.makeLogRecord({"levelno": logging.WARNING})
-    log_queue.promises_verdict(lambda: queue.put(delivered.append, record))()
+    queue.put(delivered.append, record)
     assert delivered == []
     queue.flush()
     assert len(delivered) == 1
@@ -261,16 +193,75 @@ def test_hung_handler_delays_only_the_first_fork(tmp_path):
     assert fork_after_check(tmp_path, "hung", "0.01", "3600") == ["locked", "locked"]
 
 
-def test_record_is_logged_below_instrumented_code(handler):
-    def caller():
-        log.warning("direct")
+def test_callers_thread_logs_as_usual_even_in_an_event_loop(handler):
+    async def warn():
+        log.warning("in a task")
 
-    # Tracers and debuggers inject their own objects as constants, which can make the code unhashable.
-    caller.__code__ = caller.__code__.replace(co_consts=(*caller.__code__.co_consts, []))
-    handler.thawed.set()
+    threads = []
+    handler.addFilter(lambda _: threads.append(threading.current_thread()))
     handler.take_over()
-    caller()
-    assert [each.msg for each in handler.records] == ["direct"]
+    log.warning("direct")
+    asyncio.run(warn())
+    assert threads == [threading.current_thread()] * 2
+
+
+def test_queued_logger_follows_the_configuration_of_its_name(handler, caplog):
+    caplog.set_level(logging.WARNING, log.name)
+    handler.hang()
+    queued.info("below the level")
+    log.setLevel(logging.INFO)
+    queued.info("enabled")
+    assert handler.thaw() == ["enabled"]
+
+
+def test_queued_record_has_the_origin_and_time_of_its_call(handler):
+    handler.hang()
+    began = time.time()
+    queued.warning("later")
+    ended = time.time()
+    assert handler.thaw() == ["later"]
+    record = handler.records[1]
+    assert (record.name, record.pathname, record.thread) == (log.name, __file__, threading.get_ident())
+    assert record.funcName == "test_queued_record_has_the_origin_and_time_of_its_call"
+    assert began - 1e-6 <= record.created <= ended + 1e-6
+
+
+@pytest.mark.slow
+def test_closing_a_worker_delivers_the_warning_of_its_check(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftcluster.mail.greylist.worker._warnings._seconds", 0)
+    with unittest.TestCase().assertLogs("raftcluster") as captured, Worker(tmp_path / "absent.sock") as worker:
+        worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org", deadline=0.01)
+    assert "without greylisting" in "".join(captured.output)
+
+
+HUNG_EXIT_PROGRAM = """
+import logging, logging.handlers, sys, threading
+if sys.argv[2] == "gevent":
+    from gevent import monkey
+    monkey.patch_all()
+import raftcluster
+from raftcluster.internal.reporting import log_queue
+
+class Handler(logging.Handler):
+    def emit(self, record):
+        threading.Event().wait()
+
+log_queue.FLUSH_SECONDS = 0.2
+logging.root.addHandler(logging.handlers.MemoryHandler(100, target=logging.StreamHandler(sys.stdout)))
+logging.root.warning("buffered")
+logging.root.addHandler(Handler())
+worker = raftcluster.Worker(sys.argv[1], patience=0.01)
+print(worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").action)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("threads", ["native", "gevent"])
+def test_process_exits_despite_a_hung_handler_and_closes_the_others(tmp_path, threads):
+    command = [sys.executable, "-c", HUNG_EXIT_PROGRAM, str(tmp_path / "absent.sock"), threads]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=True)
+    assert result.stdout.splitlines()[:2] == ["pass", "buffered"]
+    assert "logging is blocked or slow" in result.stderr
 
 
 def test_faulty_filter_does_not_fail_the_caller(handler, capsys):
@@ -299,18 +290,9 @@ def test_handler_on_the_callers_thread_is_outside_its_once_block(handler):
     assert seen == [(1, None)]
 
 
-def test_blocked_log_handler_does_not_stall_an_event_loop(handler):
-    async def warn():
-        log.warning("in a task")
-
-    handler.hang()
-    asyncio.run(warn())
-    assert handler.records == []
-    assert handler.thaw() == ["in a task"]
-
-
 @pytest.mark.slow
-def test_blocked_log_handler_does_not_delay_on_lost_when_a_worker_closes(handler):
+def test_blocked_log_handler_does_not_delay_on_lost_when_a_worker_closes(handler, monkeypatch):
+    monkeypatch.setattr(log_queue, "FLUSH_SECONDS", 0.01)
     lost = []
     handler.filters = [lambda record: record.name in (log.name, "raftcluster.lease")]
     with testing.Cluster(1, mail=False, replay=False) as cluster:
@@ -342,8 +324,8 @@ def test_log_filter_sees_the_callers_context_variables(handler, monkeypatch):
     request, seen = ContextVar("request"), []
     monkeypatch.setattr(log, "filters", [lambda _: seen.append((request.get(), request_ids._ids.get()))])
     request.set(1)
-    with once("work"), queued_logging():
-        log.warning("filtered out")
+    with once("work"):
+        queued.warning("filtered out")
     request.set(2)
     assert seen == []
     assert handler.thaw() == []
@@ -365,7 +347,7 @@ def test_full_queue_does_not_drop_critical_records(handler, monkeypatch):
 
 def test_critical_records_are_printed_to_stderr_when_a_flush_times_out(handler, monkeypatch, capfd):
     monkeypatch.setattr(log_queue, "FLUSH_SECONDS", 0.01)
-    monkeypatch.setattr(log_queue, "STDERR_SECONDS", SECONDS)
+    monkeypatch.setattr(log_queue, "LAST_RESORT_SECONDS", SECONDS)
     handler.hang()
     on_library_thread(log.critical, "fatal")
     process_queue().flush()
@@ -379,15 +361,6 @@ def test_handler_still_receives_records_after_raising_an_exception(handler, caps
     on_library_thread(log.warning, "good")
     assert handler.thaw() == ["good"]
     assert "cannot log 'bad'" in capsys.readouterr().err
-
-
-def test_caplog_and_assert_logs_capture_records_while_another_handler_hangs(handler, caplog):
-    logging.getLogger("raftcluster").propagate = True
-    handler.hang()
-    assert "first" in caplog.messages
-    with unittest.TestCase().assertLogs(log) as captured:
-        on_library_thread(log.warning, "second")
-    assert captured.output == ["WARNING:raftcluster.example:second"]
 
 
 def test_third_party_logging_stays_synchronous_on_application_threads(handler, monkeypatch):
@@ -419,9 +392,9 @@ def test_logging_does_not_block_when_stderr_is_blocked(monkeypatch):
 
 FORKING_PROGRAM = """
 import logging.config, os, threading
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
-log = get_logger("raftcluster.example")
+log = get_queued_logger("raftcluster.example")
 thawed, parent = threading.Event(), os.getpid()
 
 class Handler(logging.Handler):
@@ -435,15 +408,13 @@ def refuse(thread):
 
 loggers = {"raftcluster": {"handlers": ["own"]}}
 logging.config.dictConfig({"version": 1, "handlers": {"own": {"()": Handler}}, "loggers": loggers})
-with queued_logging():
-    log.warning("one")
-    log.warning("two")
+log.warning("one")
+log.warning("two")
 for name in ("child", "threadless"):
     if os.fork() == 0:
         if name == "threadless":
             threading.Thread.start = refuse
-        with queued_logging():
-            log.warning(name)
+        log.warning(name)
         raise SystemExit
     os.wait()
 thawed.set()

@@ -81,9 +81,9 @@ def test_gc_threshold_is_raised_temporarily_and_then_restored() -> None:
 
 ARENAS = """
 import re, sys, threading
-from raftcluster import heap
+from raftcluster.internal.system import malloc
 if sys.argv[1] == "lean":
-    heap.lean()
+    malloc.lean()
 kept, barrier = [], threading.Barrier(12)
 def hold():
     barrier.wait()
@@ -112,9 +112,9 @@ def test_malloc_tuning_limits_the_number_of_arenas() -> None:
 
 LARGE = """
 import os, re, sys
-from raftcluster import heap
+from raftcluster.internal.system import malloc
 if sys.argv[1] == "lean":
-    heap.lean()
+    malloc.lean()
 def anonymous_kib():
     return int(re.search(r"^Anonymous: +([0-9]+) kB$", open("/proc/self/smaps_rollup").read(), re.MULTILINE)[1])
 os.urandom(16 << 20)  # the first large block that is freed

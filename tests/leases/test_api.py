@@ -47,7 +47,7 @@ def host() -> LocalHost:
 def leases(host: LocalHost) -> Iterator[Leases]:
     leases = Leases(host)
     yield leases
-    leases.close()
+    leases._close()
 
 
 def holds(lease: Lease) -> bool:
@@ -110,7 +110,7 @@ def test_waiter_acquires_the_lease_once_it_is_released(leases: Leases) -> None:
     thread.join(60)
     assert got == [True]
     assert second.token == 2
-    leases.close()
+    leases._close()
     assert loss_reasons == ["the node was closed"]
     assert not second.held
     assert [each.released for each in leases.list()] == [False], "its job may be at work yet"
@@ -122,7 +122,7 @@ def test_lease_is_renewed_after_a_third_of_its_ttl(host: LocalHost) -> None:
     assert lease.acquire()
     for _ in range(20):
         clock.advance(4.0)
-        lease.signal()
+        lease._signal()
         eventually(lambda: lease.seconds_left == pytest.approx(9.0), what="it is renewed")
     assert lease.held
     assert lease.token == 1
@@ -140,7 +140,7 @@ def test_holder_is_notified_of_lease_loss_before_another_node_can_acquire_it(hos
     assert holds(lease)
     clock.advance(0.001, rate=1 + limits.CLOCK_SLEW)
     assert not holds(lease), "it knows without having been told"
-    lease.signal()
+    lease._signal()
     eventually(lambda: loss_reasons == ["it could not be renewed in time"], what="the holder is told")
     host.failure = None
     assert not Lease(host, "job", 10.0, 0.0, 0.0, None).acquire(), (
@@ -171,7 +171,7 @@ def test_lease_ttl_is_measured_from_the_start_of_the_request(host: LocalHost) ->
     lease = lease_with_clock(host, clock, loss_reasons)
     assert lease.acquire()
     assert lease.seconds_left == pytest.approx(2.0)
-    lease.close()
+    lease._close()
     assert loss_reasons == ["the node was closed"]
 
 
@@ -201,7 +201,7 @@ def test_holder_is_notified_when_its_lease_is_taken_over(host: LocalHost) -> Non
     eventually(lambda: loss_reasons == ["the cluster has ended it"], what="the holder is told")
     assert not lease.held
     assert not lease.release()
-    leases.close()
+    leases._close()
 
 
 def test_holder_is_notified_of_lease_loss_after_the_node_stops(
@@ -219,11 +219,11 @@ def test_holder_is_notified_of_lease_loss_after_the_node_stops(
 
     monkeypatch.setattr(host, "submit", stopped)
     clock.advance(4.0)
-    lease.signal()
+    lease._signal()
     assert asked.wait(60)
     assert holds(lease)
     clock.advance(5.0)
-    lease.signal()
+    lease._signal()
     eventually(lambda: loss_reasons == ["it could not be renewed in time"], what="the holder is told")
     assert lease.wait_lost(0)
 
@@ -250,7 +250,7 @@ def test_failing_on_lost_callback_does_not_block_other_callbacks(leases: Leases)
 
     held = [leases(name, on_lost=lost) for name in ("one", "two")]
     assert all(lease.acquire() for lease in held)
-    leases.close()
+    leases._close()
     assert loss_reasons == ["the node was closed"] * 2
     assert not any(lease.held for lease in held)
 
@@ -284,8 +284,8 @@ def lose(host: LocalHost, leases: Leases, lease: Lease) -> None:
         assert lease.wait_lost(60)
 
 
-def test_strict_mode_raises_on_exit_if_the_lease_was_lost(host: LocalHost, leases: Leases) -> None:
-    lease = leases("job", strict=True)
+def test_block_raises_on_exit_if_the_lease_was_lost(host: LocalHost, leases: Leases) -> None:
+    lease = leases("job")
     with pytest.raises(LeaseLost, match="job was lost before the end of its block: the cluster has ended it"), lease:
         lose(host, leases, lease)
 
@@ -300,13 +300,13 @@ def test_strict_mode_raises_on_exit_if_the_lease_was_lost(host: LocalHost, lease
 def test_strict_lease_raises_if_it_expires_during_a_process_pause(host: LocalHost) -> None:
     """This happens after the process has been paused."""
     clock = Clock(host)
-    with pytest.raises(LeaseLost), Lease(host, "job", 10.0, 0.0, 0.0, None, clock, strict=True):
+    with pytest.raises(LeaseLost), Lease(host, "job", 10.0, 0.0, 0.0, None, clock):
         clock.advance(9.5)
 
 
 def test_strict_mode_does_not_mask_an_exception_with_lease_lost(host: LocalHost, leases: Leases) -> None:
     def work() -> None:
-        with leases("job", strict=True) as lease:
+        with leases("job") as lease:
             lose(host, leases, lease)
             raise ZeroDivisionError
 
@@ -315,9 +315,9 @@ def test_strict_mode_does_not_mask_an_exception_with_lease_lost(host: LocalHost,
 
 
 def test_strict_lease_does_not_raise_on_release(host: LocalHost, leases: Leases) -> None:
-    with leases("job", strict=True) as lease:
+    with leases("job") as lease:
         assert lease.release()
-    with leases("job", strict=True) as lease:
+    with leases("job") as lease:
         host.failure = Unavailable("no quorum for the release")
     assert not lease.held
 
@@ -325,7 +325,7 @@ def test_strict_lease_does_not_raise_on_release(host: LocalHost, leases: Leases)
 def test_non_strict_mode_logs_a_warning_when_the_lease_is_lost(
     host: LocalHost, leases: Leases, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with leases("job") as lease:
+    with leases("job", strict=False) as lease:
         lose(host, leases, lease)
     assert caplog.messages == ["the lease job is lost: the cluster has ended it"]
 
@@ -413,7 +413,7 @@ def test_on_lost_callback_can_cancel_an_async_task(leases: Leases, host: LocalHo
 
         async def job() -> None:
             async with leases("job", on_lost=lost):
-                await asyncio.to_thread(leases.close)
+                await asyncio.to_thread(leases._close)
                 await asyncio.Event().wait()
 
         task = asyncio.ensure_future(job())
@@ -509,7 +509,7 @@ def test_async_release_does_not_deadlock_with_an_on_lost_callback(host: LocalHos
             loop.call_soon_threadsafe(is_notified.set)
             answers.append(may_return.wait(20))
 
-        async with leases("job", on_lost=on_lost):
+        async with leases("job", on_lost=on_lost, strict=False):
             host.now += 200_000
             assert leases("job").acquire()
             await is_notified.wait()

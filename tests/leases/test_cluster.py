@@ -61,7 +61,7 @@ class Partition:
 
     def isolate(self, node: Node) -> None:
         self.nodes.add(node.id)
-        self.meshes.append(node.mesh)
+        self.meshes.append(node._mesh)
 
 
 @pytest.fixture

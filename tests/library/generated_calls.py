@@ -16,6 +16,7 @@ from raftcluster.config import limits as config_limits
 from raftcluster.internal import limits
 from raftcluster.notifications.limits import NOTIFICATION_TEXT_BYTES
 from raftcluster.objects import Counter, Dict, Queue
+from tests.support.parts import method_or_internal
 
 
 class Runs(Counter, name="runs"): ...
@@ -47,7 +48,7 @@ LEFT_OUT = {
     "has_result": "A client asks this by itself when it repeats a call.",
     **dict.fromkeys(["status", "status.metrics"], "It describes the process and the moment."),
     **dict.fromkeys(
-        ["config.schema", "config.values", "config.changed", "config.updates", "config.problem"],
+        ["config.schema", "config.values", "config.updates", "config.problem"],
         "It takes a type or a function.",
     ),
     **dict.fromkeys(
@@ -165,7 +166,7 @@ class Step(NamedTuple):
     def method(self, parts: Any, prefix: str = "") -> Any:
         """Return the method among `parts_of` a host, or with the prefix "a" its async variant or None."""
         owner, _, name = self.path.rpartition(".")
-        return getattr(attrgetter(owner)(parts), prefix + name, None)
+        return method_or_internal(attrgetter(owner)(parts), prefix + name)
 
 
 def parts_of(host: Any) -> SimpleNamespace:
@@ -176,7 +177,7 @@ def parts_of(host: Any) -> SimpleNamespace:
 
 def paths() -> list[str]:
     """Return the paths of the methods through which a program makes the calls that workers may make."""
-    names = [name for name, call in Client("unused")._calls.items() if call.workers and name not in LEFT_OUT]
+    names = [name for name, call in Client("unused")._client._calls.items() if call.workers and name not in LEFT_OUT]
     return sorted(path for name in names for path in REACHED_THROUGH.get(name, [name]))
 
 

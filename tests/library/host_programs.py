@@ -88,7 +88,7 @@ class Program:
             with lease:
                 lease.check()
         finally:
-            lease.close()
+            lease._close()
 
     def work(self):
         for call in self.calls():

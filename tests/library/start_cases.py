@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from tests.library.generated_calls import Jobs, Notes, Runs, usual_value
+from tests.support.parts import method_or_internal
 
 
 def _paths(table: str) -> list[str]:
@@ -21,11 +22,11 @@ def _paths(table: str) -> list[str]:
 NEEDS_NOTHING = _paths("""
     : about overview status
     backups: cancel status
-    config.local: delete get keys set values
+    config.local: delete get keys set
     files: hosts
     greylist: exemptions
     greylist.correspondents: submit
-    maillog: flush page read status write
+    maillog: flush read status write
     members: features get list preferred
     tokens: list
 """)
@@ -36,7 +37,7 @@ NEEDS_DATA = _paths("""
     config: at diff effective entry get history keys log reports revision revision_at schemas verify watch
     files: get log read stored
     greylist: explain renew_exemptions settings settings_history settings_revision stats
-    greylist.lists: changes files part revision rule show test
+    greylist.lists: changes files part revision show test
     greylist.records: acts header page show
     lease: list
     local_notes: get
@@ -64,30 +65,31 @@ WAITS = _paths("""
     : lease on_apply on_leader
     config: apply watch
     jobs: get
-    notifications: follow subscribe
+    notifications: subscribe
 """)
 
 LEFT_OUT = {
     "A method with a case makes this call.": _paths("""
         : call check has_result propose query stream submit submit_many
         changes: watch
-        config: changed problem schema updates values
+        config: problem schema updates values
         greylist: count_undecided
         leaders: watch
+        notifications: follow
         maillog: count_dropped
         objects: read watch
     """),
     "It reaches the cluster only through calls that have a case.": _paths("""
-        config: check_types delete_local load set_local
+        config: load
         files: results
         greylist.correspondents: load
-        greylist.lists: load ruling
+        greylist.lists: load
         greylist.records: export forgetting load
         quarantine: release_many
         status: metrics
     """),
     "It is an operator's procedure, with preconditions and waits of its own.": _paths("""
-        : backup backup_content bury destroy give_up_vote logs transfer verification verify
+        : backup bury destroy give_up_vote logs transfer verify
         backups: schedule
         certs: abort export progress rotate verify wait
         logs: lines
@@ -99,17 +101,11 @@ LEFT_OUT = {
         web: links revoke token withdraw
     """),
     "It opens, closes or connects the parts of a node or a worker.": _paths("""
-        : close connection error know open outgoing patience release
-        : report_article request result schemas wait_ready
-        config: close on_fork troubles
-        config.local: guard
-        files: alarms start status
-        greylist: close decided decided_many preload troubles
-        greylist.lists: index refresh use_delimiters
-        lease: close
-        maillog: close decided decided_many durable troubles
-        notifications: close
-        quarantine: attach close
+        : close open report_article schemas wait_ready
+        config: close
+        files: alarms
+        greylist: decided decided_many preload
+        quarantine: attach
     """),
 }
 """The calls without a case, by reason."""
@@ -130,7 +126,6 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
     "files.put": {"name": "hosts.txt", "content": "other\n"},
     "greylist.correspondents.add": {"mails": [("ben@example.org", "anna@example.net")]},
     "greylist.lists.add_all": {"entries": [{"effect": "allow", "kind": "client", "pattern": "203.0.113.1"}]},
-    "greylist.lists.rule": {"sender": b"anna@example.net", "recipient": b"ben@example.org"},
     "greylist.records.forget": {"client": "192.0.2.7"},
     "members.get": {"name": "mx1"},
     "quarantine.discard_many": {"ids": ["1" * 32]},
@@ -144,9 +139,10 @@ def method_of(host: Any, path: str, prefix: str = "") -> Any:
     handles = SimpleNamespace(
         jobs=Jobs(host), notes=Notes(host), runs=Runs(host), local_notes=Notes(host, consistency="local")
     )
-    owner, dot, name = path.rpartition(".")
+    owner, _, name = path.rpartition(".")
+    root = handles if path.split(".")[0] in vars(handles) else host
     try:
-        return attrgetter(owner + dot + prefix + name)(handles if path.split(".")[0] in vars(handles) else host)
+        return method_or_internal(attrgetter(owner)(root) if owner else root, prefix + name)
     except AttributeError:
         return None
 

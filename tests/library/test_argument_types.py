@@ -18,7 +18,6 @@ import pytest
 
 from raftcluster import RaftclusterError, Rejected
 from raftcluster.config.rules import CyclicValue, ValueTooLarge
-from raftcluster.errors import FrameError
 from raftcluster.testing import Cluster
 from tests.library import generated_calls
 from tests.library.generated_calls import Jobs, Notes, Runs, Step
@@ -146,7 +145,6 @@ def test_default_wait_of_a_lease_is_refused_only_when_it_is_used(host: Any) -> N
         asyncio.run(lease.aacquire())
 
 
-@pytest.mark.parametrize("released_class", [TypeError, FrameError])
-def test_refusal_of_a_timedelta_is_still_caught_as_its_released_class(host: Any, released_class: type) -> None:
-    with pytest.raises(released_class, match=r"ttl=datetime.timedelta\(seconds=60\) is invalid \(give seconds\)"):
+def test_refusal_of_a_timedelta_names_the_parameter(host: Any) -> None:
+    with pytest.raises(Rejected, match=r"ttl=datetime.timedelta\(seconds=60\) is invalid \(give seconds\)"):
         host.notifications.publish("info", "text", ttl=MINUTE)

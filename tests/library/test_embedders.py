@@ -166,7 +166,7 @@ def join(cluster: Cluster, number: int) -> Node:
     first, name = cluster.nodes[0], f"mx{number}"
     listen = ("127.0.0.1", free_ports(1)[0])
     join_with_retries(
-        cluster.path(number), address=first.mesh.address, token=first.members.invite(name), node=name, listen=listen
+        cluster.path(number), address=first._mesh.address, token=first.members.invite(name), node=name, listen=listen
     )
     return cluster.start(number)
 

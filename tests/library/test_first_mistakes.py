@@ -13,7 +13,7 @@ import raftcluster
 from raftcluster import Node, NotRunning, Rejected, Unavailable, Worker
 from raftcluster.testing import Cluster
 from raftcluster.testing.cluster import SETTINGS
-from tests.library.versioned_rows import Rows, Rows2
+from tests.library.versioned_rows import Added, Rows
 from tests.support import commands
 from tests.support.helpers import eventually
 
@@ -40,10 +40,10 @@ def test_wait_ready_error_distinguishes_a_missing_migration_from_a_lost_quorum(
         request.getfixturevalue(
             "default_call_deadlines"
         )  # A node without a leader closes only after the deadline of a call.
-        with Node.open(cluster.path(2), machines=[Rows2()], ready_seconds=0, **SETTINGS) as node:
+        with Node.open(cluster.path(2), machines=[Rows(), Added()], ready_seconds=0, **SETTINGS) as node:
             eventually(lambda: "no link to mx0 and mx1" in error_of_waiting(node))
             text = error_of_waiting(node)
-            assert "schemas differ: rows" in text
+            assert "schemas differ: added" in text
             assert "Migration(old=..., new=...)" in text
             assert "start" not in text
 

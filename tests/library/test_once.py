@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import hashlib
+import itertools
 import multiprocessing
 import os
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from queue import SimpleQueue
 
 import pytest
 
 from raftcluster import LeaseHeld, Node, Rejected, Worker, once
-from raftcluster.internal.retries import request_ids
 from raftcluster.objects import Counter, Queue
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
@@ -119,10 +120,10 @@ def test_retry_is_deduplicated_even_after_waiting_for_a_lease(cluster: Cluster, 
 def test_retried_command_is_applied_once_even_if_a_lease_was_lost(host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request):
-        with host.lease(name, seconds=60) as lease:
+        with host.lease(name, seconds=60, strict=False) as lease:
             # The cluster ends the lease. An empty context keeps that command outside the block.
             contextvars.Context().run(host.propose, "lease", ["release", name, lease.token])
-            lease.close()
+            lease._close()
         Runs(host).add(1, name)
     with once(request):
         hold_in_thread(host, name, lambda: None)
@@ -274,20 +275,125 @@ def test_call_keeps_its_request_id_after_its_caller_times_out(cluster: Cluster, 
         assert config.set(name, 1) == first.revision
 
 
+STEPS = {
+    "await": lambda runs, key: runs.aadd(1, key),
+    "wait_for": lambda runs, key: asyncio.wait_for(runs.aadd(1, key), 30),
+    "to_thread": lambda runs, key: asyncio.to_thread(runs.add, 1, key),
+    "task": lambda runs, key: asyncio.create_task(runs.aadd(1, key)),
+}
+
+
 @pytest.mark.slow
+@pytest.mark.parametrize("is_opened_in_task", [False, True])
+def test_sequential_steps_may_run_in_other_tasks_and_threads(host: Host, name: str, is_opened_in_task: bool) -> None:
+    steps = [step for pair in itertools.product(STEPS.values(), repeat=2) for step in pair]
+
+    async def work() -> list[int]:
+        with once(name) if is_opened_in_task else nullcontext():
+            return [await step(Runs(host), name) for step in steps]
+
+    for _ in range(2):
+        with nullcontext() if is_opened_in_task else once(name):
+            assert asyncio.run(work()) == list(range(1, len(steps) + 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["await", "wait_for", "task"])
 @pytest.mark.parametrize("has_own_block", [False, True])
-def test_sharing_a_request_id_between_tasks_logs_a_warning(host: Host, name: str, has_own_block: bool, caplog) -> None:
-    async def count(user: str) -> None:
+def test_concurrent_task_is_refused_even_if_the_first_has_finished(
+    host: Host, name: str, step: str, has_own_block: bool
+) -> None:
+    async def count(user: str, start: asyncio.Event | None, done: asyncio.Event) -> None:
+        if start is not None:
+            await start.wait()
         with once(f"{name}/{user}") if has_own_block else nullcontext():
-            await Runs(host).aadd(1, name)
+            await STEPS[step](Runs(host), name)
+        done.set()
 
     async def attempt() -> None:
+        first_done = asyncio.Event()
         with once(name):
-            await asyncio.gather(count("anna"), count("ben"))
+            await asyncio.gather(count("anna", first_done, asyncio.Event()), count("ben", None, first_done))
 
-    request_ids._warnings._logged_at.clear()
-    asyncio.run(attempt())
-    assert ("Give each its own block" in caplog.text) != has_own_block
+    with nullcontext() if has_own_block else pytest.raises(Rejected, match="concurrent tasks"):
+        asyncio.run(attempt())
+    assert Runs(host).get(name) == 1 + has_own_block
+
+
+async def as_middleware(endpoint) -> object:
+    """Run `endpoint` in a task of its own, and get its answer through a queue, as web frameworks do."""
+    answers = asyncio.Queue()
+    task = asyncio.create_task(endpoint)
+    task.add_done_callback(answers.put_nowait)
+    return (await answers.get()).result()
+
+
+SUBTASKS = {"task": asyncio.create_task, "wait_for": lambda work: asyncio.wait_for(work, 60), "web": as_middleware}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("subtask", SUBTASKS)
+@pytest.mark.parametrize("first", STEPS)
+def test_subtask_may_hand_its_steps_to_other_tasks_and_threads(host: Host, name: str, subtask: str, first: str) -> None:
+    async def work(steps, key: str) -> list[int]:
+        return [await STEPS[step](Runs(host), key) for step in steps]
+
+    async def attempt(steps) -> object:
+        key = f"{name}/{steps}"
+        with once(key):
+            return await SUBTASKS[subtask](work(steps, key))
+
+    for later in itertools.product(STEPS, repeat=2):
+        assert [asyncio.run(attempt([first, *later])) for _ in range(2)] == [[1, 2, 3]] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("subtask", SUBTASKS)
+@pytest.mark.parametrize("join", ["gather", "group", "one by one"])
+def test_concurrent_tasks_of_a_subtask_are_refused(host: Host, name: str, subtask: str, join: str) -> None:
+    async def work() -> list[BaseException | None]:
+        async def count(*earlier: asyncio.Event) -> BaseException | None:
+            for each in earlier:
+                await each.wait()
+            try:
+                await Runs(host).aadd(1, name)
+            except Rejected as error:
+                return error
+            done.set()
+            return None
+
+        done = asyncio.Event()
+        if join == "gather":
+            return await asyncio.gather(count(done), count())
+        async with asyncio.TaskGroup() as group:
+            start = group.create_task if join == "group" else asyncio.create_task
+            tasks = [start(count(done)), start(count())]
+        return [await each for each in tasks]
+
+    async def attempt() -> object:
+        with once(name):
+            return await SUBTASKS[subtask](work())
+
+    assert [type(each) for each in asyncio.run(attempt())] == [Rejected, type(None)]
+
+
+def test_task_that_runs_beside_the_owner_of_the_block_is_refused(host: Host, name: str) -> None:
+    async def attempt() -> None:
+        with once(name):
+            beside = asyncio.create_task(Runs(host).aadd(1, name))
+            await Runs(host).aadd(1, name)
+            await beside
+
+    with pytest.raises(Rejected, match="concurrent tasks"):
+        asyncio.run(attempt())
+    assert Runs(host).get(name) == 1
+
+
+def test_concurrent_thread_is_refused(host: Host, name: str) -> None:
+    with once(name), ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+        one.submit(contextvars.copy_context().run, Runs(host).add, 1, name).result()
+        with pytest.raises(Rejected, match="concurrent tasks"):
+            other.submit(contextvars.copy_context().run, Runs(host).add, 1, name).result()
 
 
 @pytest.mark.slow

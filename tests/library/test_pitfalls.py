@@ -1,13 +1,8 @@
 """Common pitfalls of embedding either work correctly or produce an explanatory warning or error."""
 
 import asyncio
-import datetime
-import ipaddress
 import multiprocessing
-import re
 
-import msgspec
-import pydantic
 import pytest
 
 from raftcluster import Rejected, Worker
@@ -28,17 +23,6 @@ def define_visits():
     class Visits(Counter, name="visits"): ...
 
     return Visits
-
-
-class Dates(msgspec.Struct):
-    limit: list[int] | None = None
-    until: datetime.date = datetime.date(2030, 1, 1)
-
-
-class Networks(pydantic.BaseModel):
-    name: str = ""
-    networks: list[ipaddress.IPv4Network] = []
-    subject: re.Pattern | None = None
 
 
 @pytest.fixture(scope="module")
@@ -65,14 +49,6 @@ def test_replicated_object_cannot_be_sent_to_another_process(cluster):
     reader, writer = multiprocessing.Pipe()
     with reader, writer, pytest.raises(TypeError, match=r"make Tags\(Worker\(path\)\) there"):
         writer.send(Tags(cluster.worker(0)))
-
-
-@pytest.mark.parametrize(
-    ("model", "fields"), [(Dates, "dates/until"), (Networks, "networks/networks, networks/subject")]
-)
-def test_register_warns_about_fields_that_nodes_cannot_validate(cluster, caplog, model, fields):
-    cluster.worker(0).config.register(model.__name__.lower(), model)
-    assert f"only this process can check {fields}, so" in caplog.text
 
 
 def test_worker_fails_open_when_the_node_is_unreachable(tmp_path):

@@ -18,8 +18,7 @@ from raftcluster.server.worker import CoreWorker
 
 def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
     """Yield each parameter of the package's functions and classes and of a node's APIs, with its function's name."""
-    internals = ("_", "mesh", "directory", "extensions", "own_vote", "supervision", "teardown")
-    apis = [kind for name, kind in get_type_hints(CoreNode).items() if not name.startswith(internals)]
+    apis = [kind for name, kind in get_type_hints(CoreNode).items() if not name.startswith("_")]
     apis += [CoreNodeApi, CoreNode, CoreService, CoreWorker, MailLog, SharedFiles]
     for owner in {*(getattr(raftcluster, name) for name in raftcluster.__all__), *apis}:
         members = vars(owner) if inspect.isclass(owner) else ()
@@ -50,7 +49,7 @@ RELEASED_DURATIONS = {
     "claim": "Quarantine.release",
     "patience": "Worker.__init__",
     "ready_seconds": "Node.open Service.__init__",
-    "seconds": "Certs.wait Lease.wait_lost MailLog.flush Node.wait_ready Worker.patience",
+    "seconds": "Certs.wait Lease.wait_lost MailLog.flush Node.wait_ready",
     "term": "Lease.__init__",
     "timeout": "Client.__init__ Worker.__init__",
     "ttl": "Notifications.publish",

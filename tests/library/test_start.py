@@ -244,7 +244,6 @@ WAITERS: dict[str, list[Callable[[Any], Any]]] = {
     "config.watch": [lambda method: first_item(method, "value", prefix="a/", since=0) == "stored"],
     "jobs.get": [lambda method: run(method, lifetime=3600, wait=SECONDS).item == "stored"],
     "lease": [lease_token, lambda method: run(method, "job", wait=SECONDS)],
-    "notifications.follow": _SUBSCRIPTIONS,
     "notifications.subscribe": _SUBSCRIPTIONS,
     "on_apply": [lambda method: first_call(method, "jobs")],
     "on_leader": [first_call],
@@ -309,12 +308,6 @@ def test_worker_keeps_its_last_known_settings_while_the_node_is_unsynced(site: P
     with started(site, "empty") as (_, worker):
         assert {(each.action, each.text) for each in verdicts(worker, MAIL)} == {("defer", "Later")}
         assert worker.about()["host"] == "empty"  # An application's facts may describe the running process.
-
-
-def test_unsynced_node_tells_older_workers_to_fail_open(site: Path) -> None:
-    with started(site, "empty") as (_, worker):
-        action, _, _ = worker.about()["without"]
-    assert action == "pass"
 
 
 def test_node_closes_policy_connections_until_it_has_caught_up(site: Path) -> None:

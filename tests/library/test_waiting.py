@@ -361,7 +361,7 @@ def test_canceled_task_releases_its_lease_and_queue_item(
     asyncio.run(cancel_when_sent(lease._host, lease.aacquire))
     assert not lease.held
     assert host.lease.list() == []
-    sender = host.objects.runtime if isinstance(host, Node) else jobs._context._typed_proposer("take")
+    sender = host._objects.runtime if isinstance(host, Node) else jobs._context._typed_proposer("take")
     asyncio.run(cancel_when_sent(sender, lambda: jobs.aget(lifetime=3600)))
     assert jobs.take() == Delivery(1, ident, 2)
     assert jobs.acknowledge(ident)
@@ -388,7 +388,7 @@ def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> No
     node = cluster[0]
     with ThreadPoolExecutor() as pool:
         taker = pool.submit(Jobs(node).get, LONG)
-        eventually(lambda: waiters(node.objects.lines("jobs")))
+        eventually(lambda: waiters(node._objects.lines("jobs")))
         with pytest.raises(Rejected, match="must not wait"):
             node.query("lease", lambda *_: Jobs(node).get())
         ident = Jobs(node).put(1)
@@ -397,19 +397,9 @@ def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> No
 
 
 @pytest.mark.slow
-def test_worker_falls_back_to_polling_on_an_older_node(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This imitates a node of release 0.2, which also lacks the queue's read for waiters."""
+def test_worker_polls_if_its_node_refuses_the_stream_of_changes(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster[0]
-    read = Definition.read
-
-    def read_without_outlook(definition: Definition, request: Any, *arguments: Any) -> Any:
-        name, given = request
-        return read(definition, ["unknown" if name == "_Queue__outlook" else name, given], *arguments)
-
-    monkeypatch.setattr(Definition, "read", read_without_outlook)
-    server = WorkerServer(node, tmp_path / "former.sock")
+    server = WorkerServer(node, tmp_path / "refusing.sock")
     server._calls = {name: call for name, call in server._calls.items() if name != CHANGES}
     server.start()
     try:
@@ -446,8 +436,8 @@ def start_waiters(pool: Executor, host: Node | Worker) -> list[Any]:
         pool.submit(lock),
         pool.submit(lambda: asyncio.run(alock())),
     ]
-    eventually(lambda: waiters(host.objects.lines("jobs")) == 2)
-    eventually(lambda: waiters(host.lease.lines) == 2)
+    eventually(lambda: waiters(host._objects.lines("jobs")) == 2)
+    eventually(lambda: waiters(host.lease._lines) == 2)
     return futures
 
 

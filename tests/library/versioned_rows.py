@@ -1,4 +1,4 @@
-"""Two versions of a replicated class, with no migration between them."""
+"""A replicated class, and one that the next release adds without a migration."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ class Rows(Replicated, name="rows"):
     rows = Table(int)
 
 
-class Rows2(Replicated, name="rows", version=2):
+class Added(Replicated, name="added"):
     rows = Table(int)

@@ -14,6 +14,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Node, Rejected, Unavailable, backup
+from raftcluster.errors import TryAgain
 from raftcluster.mail.quarantine.copies import census
 from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.membership.state.tables import ClusterView
@@ -87,7 +88,7 @@ def test_member_removal_waits_until_its_quarantined_mail_is_replicated(
         with monkeypatch.context() as slow_line:
             stop_copying(slow_line)
             ident = hold(leaving, content)
-            with pytest.raises(Rejected, match="lost with mx1: 1"):
+            with pytest.raises(TryAgain, match="lost with mx1: 1"):
                 staying.members.remove("mx1", wait_s=0)
         staying.members.remove("mx1", wait_s=60)
         assert file_of(staying, ident).read_bytes() == content
@@ -101,7 +102,7 @@ def test_recovery_is_refused_while_a_member_with_newer_data_is_reachable(tmp_pat
         cluster.stop(1)
         loss = "committed log entries that would be lost with mx2: "
         assert loss in backup.preview(cluster.path(0)).possible_loss
-        with pytest.raises(Rejected, match=f"{loss}.*stop mx2 and run raftcluster recover there"):
+        with pytest.raises(TryAgain, match=f"{loss}.*stop mx2 and run raftcluster recover there"):
             backup.recover(cluster.path(0), confirm="test")
         assert backup.preview(cluster.path(1)).possible_loss == ""
         assert loss in backup.recover(cluster.path(0), confirm="test", force=True).possible_loss
@@ -156,7 +157,7 @@ def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
 
 def rejoin_cluster_of(cluster: Cluster, number: int, to: Node) -> Node:
     cluster.stop(number)
-    raftcluster.rejoin(cluster.path(number), address=to.mesh.address, token=to.members.invite(f"mx{number}"))
+    raftcluster.rejoin(cluster.path(number), address=to._mesh.address, token=to.members.invite(f"mx{number}"))
     return cluster.start(number)
 
 
@@ -177,7 +178,7 @@ def test_node_from_the_old_cluster_rejects_writes_after_a_recovery(split: Cluste
 @pytest.mark.nightly
 def test_voter_left_out_of_a_recovery_stays_read_only_after_a_restart(split: Cluster) -> None:
     assert "members remove" not in split.nodes[1].status()["alarms"]["recovered"]
-    first_recovery = split.nodes[0].facts["recovered_from"]["decided_at"]
+    first_recovery = split.nodes[0]._facts["recovered_from"]["decided_at"]
     (held,) = (split.path(1) / "quarantine").iterdir()
     split.stop(0)
     split.stop(1)
@@ -239,5 +240,10 @@ def test_removed_host_cannot_block_writes_to_a_recovered_cluster(
 
         # After a restart, neither the inquiry nor the firewall has the address, and old members must still yield.
         survivor = cluster.start(0)
-        assert recovery_statement.given_up_members(survivor.facts, survivor.query("cluster", ClusterView.read)) == {}
-        assert recovery_statement.public_statement(cluster.path(0), survivor.facts)["given_up"] is True
+        assert (
+            recovery_statement.given_up_members(
+                survivor._facts, survivor.query("cluster", ClusterView.read, consistency="local")
+            )
+            == {}
+        )
+        assert recovery_statement.public_statement(cluster.path(0), survivor._facts)["given_up"] is True

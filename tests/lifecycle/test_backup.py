@@ -34,8 +34,8 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 
-def init_single_node(path: Path, lab: bool = True) -> Path:
-    raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=lab)
+def init_single_node(path: Path) -> Path:
+    raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     return path
 
 
@@ -197,11 +197,11 @@ def test_restored_cluster_rejects_members_of_the_original_cluster(tmp_path: Path
         with Node.open(tmp_path / "new") as node:
             (former,) = (each.node_id for each in cluster.nodes[1].members.list() if each.name == "mx0")
             with pytest.raises(LinkRefused) as refused:
-                cluster.nodes[1].mesh.open_stream(former, "snapshot")
+                cluster.nodes[1]._mesh.open_stream(former, "snapshot")
             assert refused.value.reason == "cluster"  # type: ignore[attr-defined]
-            assert node.mesh.links() == {}
+            assert node._mesh.links() == {}
             assert [each.name for each in node.members.list()] == ["mx0"]
-            assert cluster.nodes[1].mesh.links() == {}
+            assert cluster.nodes[1]._mesh.links() == {}
             with pytest.raises(Rejected) as caught:
                 raftcluster.join(
                     tmp_path / "late", address=where, token=token, node="mx3", listen=("127.0.0.1", free_ports(1)[0])
@@ -254,7 +254,7 @@ def test_restore_from_a_corrupt_backup_creates_no_directory(tmp_path: Path, file
         restored(tmp_path / "new", file)
     assert not (tmp_path / "new").exists()
     for wrong in ({"node": "Not A Host"}, {"advertise": ("", 1)}):
-        with pytest.raises(Rejected):
+        with pytest.raises((Rejected, Refusal)):
             restored(tmp_path / "new", file, **wrong)
 
 

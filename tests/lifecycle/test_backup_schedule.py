@@ -34,7 +34,7 @@ def test_newest_backups_are_kept_across_failures_and_restarts(data: Path, monkey
     monkeypatch.setattr("raftcluster.node.node.ScheduledBackups", partial(ScheduledBackups, clock=lambda: now))
 
     def name(day: int) -> str:
-        return f"mx1-{node.cluster_id[:8]}-203001{day:02}T000000Z.backup"
+        return f"mx1-{node.cluster_id[:8]}-203001{day:02}T000000Z.mail.backup"
 
     def wait_for(*days: int) -> None:
         eventually(lambda: node.backups.status()["files"] == [name(day) for day in days], what=f"the days {days}")
@@ -114,10 +114,30 @@ def test_backup_schedule_can_be_set_and_cleared(data: Path) -> None:
             service.node.config.local.set(KEY, 5)
         assert "no backup schedule" in run()
         run(folder, "--every", "6h")
-        eventually(lambda: "Z.backup" in run())
+        eventually(lambda: "Z.mail.backup" in run())
         assert "6 h" in run("--keep", 3)
         found = service.node.backups.status()
         assert found["keep"] == 3
         assert found["next"] > time.time() + 5 * 3600
         assert "no backup schedule" in run("--off")
         assert len(list(folder.iterdir())) == 1
+
+
+@pytest.mark.slow
+def test_cluster_without_mail_writes_plain_backups(tmp_path: Path) -> None:
+    raftcluster.init(tmp_path / "data", cluster="jobs", node="app1", listen=("127.0.0.1", *free_ports(1)), mail=False)
+    with Node.open(tmp_path / "data", ready_seconds=60) as node:
+        node.backups.schedule(tmp_path / "backups")
+        (name,) = eventually(lambda: node.backups.status()["files"])
+        assert name.endswith("Z.backup")
+        assert node.backups.status()["next"] > time.time() + DAY / 2
+
+
+def test_status_reports_a_folder_that_cannot_be_listed(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(schedule, "BACKUP_LOOK_SECONDS", 3600.0)
+    folder = data.parent / "backups"
+    with Node.open(data) as node:
+        node.backups.schedule(folder)
+        eventually(lambda: node.backups.status()["files"])
+        folder.rename(data.parent / "moved")
+        assert "No such file" in str(node.backups.status()["failure"])

@@ -96,7 +96,7 @@ def test_destroy_does_not_follow_symlinks(tmp_path: Path) -> None:
     foreign = tmp_path / "foreign"
     foreign.mkdir()
     (foreign / "file").write_text("It stays.")
-    targets = {"to-folder": foreign, "to-file": foreign / "file", "to-unreachable": UNREACHABLE}
+    targets = {"former": foreign, "events.log.8": foreign / "file", "snapshot.part": UNREACHABLE}
     with Cluster(tmp_path / "hosts", 1) as cluster:
         node, path = cluster.nodes[0], cluster.path(0)
         for name, target in targets.items():
@@ -200,7 +200,7 @@ def test_node_left_over_from_a_destroyed_cluster_raises_an_alarm(
         alarm = eventually(lambda: back.status()["alarms"].get("alone", ""), SECONDS, "an alarm")
         assert "raftcluster destroy --this-host" in alarm
         assert (away / "node.json").exists()
-        assert back.bury(tombstone(three, 0, cluster_id)) == event_id
+        assert back._bury(tombstone(three, 0, cluster_id)) == event_id
         eventually(lambda: not away.exists(), SECONDS, "it is torn down")
 
 
@@ -223,9 +223,9 @@ def test_node_is_not_wiped_by_a_forged_destroy_record(three: Cluster, running: b
     try:
         for bad in others:
             with pytest.raises(RaftclusterError):
-                back.bury(bad) if back is not None else raftcluster.bury(away, bad)
+                back._bury(bad) if back is not None else raftcluster.bury(away, bad)
         assert (away / "node.json").exists(), "nothing but the proof does it"
-        assert (back.bury(proof) if back is not None else raftcluster.bury(away, proof)) == event_id
+        assert (back._bury(proof) if back is not None else raftcluster.bury(away, proof)) == event_id
         eventually(lambda: not away.exists(), SECONDS, "it is torn down")
     finally:
         if back is not None:

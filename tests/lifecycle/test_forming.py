@@ -29,7 +29,7 @@ from raftcluster.membership.trust import recovery_statement
 from raftcluster.server.web.readiness import unready_reason
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import ROSTER
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
@@ -613,10 +613,20 @@ def test_secret_file_is_decoded_and_validated(tmp_path: Path) -> None:
         (tmp_path / "secret").write_bytes(content)
         return Roster.read("mail", "mx1", tmp_path / "secret").secret
 
-    for encoding in ("ascii", "utf-8-sig", "utf-16"):
+    for encoding in ("ascii", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "utf-32-be"):
         assert read(f" {SECRET[:40]}\r\n{SECRET[40:]}\r\n".encode(encoding)) == SECRET.encode()
     raw = b"\n" + bytes.fromhex(SECRET)[2:] + b" "
     assert read(raw) == raw
+    assert read(f"{SECRET}\xa0\r\n\x1a".encode("cp1252")) == SECRET.encode()
+    assert read(f"ä {SECRET}\n".encode("utf-8-sig")) == f"ä{SECRET}".encode()
+    for binary in (
+        b"\xff\xfe" + raw,
+        b"\xef\xbb\xbf" + raw,
+        f"{SECRET}\0\n".encode(),
+        f"ä{SECRET}\n".encode("cp1252"),
+        f"ä{SECRET}\n".encode("utf-16"),
+    ):
+        assert read(binary) == binary
     for weak in (b"", b"hunter2\n", b"ab" * 32, SECRET[:31].encode() + b"\n"):
         with pytest.raises(Refusal, match=r"too weak.*openssl rand"):
             read(weak)
@@ -661,7 +671,6 @@ def test_docs_and_systemd_unit_use_the_same_unix_group() -> None:
 )
 def test_bootstrap_rejects_a_weak_secret(hosts: Hosts, secret: str) -> None:
     roster = hosts.roster(1, secret, peers=hosts.peers[:1])  # A member that has this secret can still start.
-    hosts.wait_for_log("is too weak")
     with pytest.raises(Refusal, match=r"too weak.*openssl rand") as raised:
         Service(hosts.folder / "mx1", policy=None, nameservers="none", roster=roster).form()
     assert "".join(secret.split()) not in str(raised.value) + hosts.log.text
@@ -731,13 +740,13 @@ def test_replayed_join_request_is_rejected(
 ) -> None:
     caplog.set_level("DEBUG", "raftcluster")
     sent = []
-    send = Stream.send
+    send = TlsStream.send
 
-    def record(stream: Stream, value: Value, *arguments: float) -> None:
+    def record(stream: TlsStream, value: Value, *arguments: float) -> None:
         sent.append(value)
         send(stream, value, *arguments)
 
-    monkeypatch.setattr(Stream, "send", record)
+    monkeypatch.setattr(TlsStream, "send", record)
     roster = hosts.roster(1)
     address = roster.hosts["mx1"]
     raftcluster.init(hosts.folder / "mx1", cluster="mail", node="mx1", listen=address)

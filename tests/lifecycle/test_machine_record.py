@@ -18,11 +18,13 @@ import raftcluster
 from raftcluster import Node, backup
 from raftcluster.errors import DataVersion, StorageFailed
 from raftcluster.lifecycle.machine_record import FILE
+from raftcluster.migration import Migration
 from raftcluster.storage.tables import LmdbTableStore
+from raftcluster.testing import Cluster
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.counter import Counter
-from tests.support.helpers import free_ports
+from tests.support.helpers import eventually, free_ports
 from tests.support.served import program
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -48,7 +50,7 @@ class NewerCounter(Counter):
 
 
 def init_single_node(path: Path) -> Path:
-    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
+    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     return path
 
 
@@ -144,3 +146,31 @@ def test_open_rejects_a_corrupt_state_machine_record(path: Path, content: str) -
     (path / FILE).write_text(content)
     with pytest.raises(StorageFailed, match=FILE):
         Node.open(path, machines=[Counter()])
+
+
+@pytest.mark.parametrize("end", [Cluster.stop, Cluster.kill])
+def test_member_refuses_a_higher_schema_without_a_migration(end: Callable[[Cluster, int], None]) -> None:
+    with Cluster(2, Counter) as cluster:
+        assert cluster[0].propose("counter", "a", deadline=SECONDS) == 1
+        for number in (0, 1):
+            end(cluster, number)
+            with pytest.raises(DataVersion, match=r"schema 1 of the state machine 'counter'.*Migration\(old="):
+                cluster.start(number, NewerCounter)
+            cluster.start(number, Migration(old=Counter(), new=NewerCounter()))
+        eventually(lambda: [node.schemas()["counter"] for node in cluster] == [2, 2])
+        cluster.stop(0)
+        cluster.start(0, NewerCounter)
+        assert cluster[0].propose("counter", "a", deadline=SECONDS) == 2
+
+
+def test_member_that_has_run_with_a_higher_schema_still_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(2, Counter, replay=False) as cluster:
+        for is_release_1 in (True, False):
+            with monkeypatch.context() as patch:
+                if is_release_1:
+                    patch.setattr("raftcluster.lifecycle.machine_record.refuse_unmigrated", lambda *_: None)
+                for number in (0, 1):
+                    cluster.stop(number)
+                for number in (0, 1):
+                    cluster.start(number, NewerCounter)
+        assert cluster[0].propose("counter", "a", deadline=SECONDS) == 1

@@ -71,7 +71,7 @@ AFTER: Program = [Counter2(), Added()]
 def restart(cluster: Cluster, number: int, machines: Program, **settings: Any) -> Node:
     cluster.stop(number)
     node = cluster.start(number, machines=machines, **settings)
-    eventually(lambda: len(node.mesh.links()) == len(cluster.nodes) - 1, SECONDS, "it links with all")
+    eventually(lambda: len(node._mesh.links()) == len(cluster.nodes) - 1, SECONDS, "it links with all")
     return node
 
 
@@ -209,8 +209,10 @@ def test_node_can_restart_after_a_failed_upgrade(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, lambda: BEFORE) as cluster:
         count(cluster.nodes[1])
         cluster.stop(1)
+        with pytest.raises(DataVersion, match="no Migration"):
+            cluster.start(1, machines=[*AFTER, Removed()])
         with pytest.raises(Unavailable):
-            cluster.start(1, machines=[*AFTER, Removed()], ready_seconds=0.1)
+            cluster.start(1, machines=[*BEFORE, Added()], ready_seconds=0.1)
         assert count(cluster.start(1)) == 2
 
 

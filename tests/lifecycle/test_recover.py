@@ -162,7 +162,7 @@ def test_recovery_keeps_uncommitted_log_entries(template: ClusterWithoutQuorum, 
         assert shown.uncertain > 0 or not held
         template.recover(cluster.path(leader))
         with Node.open(cluster.path(leader), machines=[Counter()]) as node:
-            kept = node.query("counter", lambda tables, now: tables.get("totals", b"late"))
+            kept = node.query("counter", lambda tables, now: tables.get("totals", b"late"), consistency="local")
             assert kept == (b"1" if held else None)
 
 
@@ -176,8 +176,8 @@ def test_members_left_out_of_a_recovery_raise_an_alarm(template: ClusterWithoutQ
             assert template.name in alarm
             assert done.cluster_id in alarm
             assert "rejoin --invited" in alarm
-            assert old.mesh.links() == {}
-            assert recovered.mesh.links() == {}
+            assert old._mesh.links() == {}
+            assert recovered._mesh.links() == {}
             with Node.open(paths[template.others[1]], machines=[Counter()], ready_seconds=60.0) as third:
                 eventually(lambda: f"members remove {template.name}" in third.status()["alarms"].get("recovered", ""))
                 for node in (old, third):
@@ -186,12 +186,12 @@ def test_members_left_out_of_a_recovery_raise_an_alarm(template: ClusterWithoutQ
                 third.members.remove(template.name)
                 eventually(lambda: not third._replica._suspension, what="the operator has chosen the former cluster")
                 assert third.propose("counter", "a") == 21
-                assert len(third.mesh.links()) == 1
-                assert recovered.mesh.links() == {}
+                assert len(third._mesh.links()) == 1
+                assert recovered._mesh.links() == {}
         token = str(recovered.members.invite(f"mx{template.others[0]}"))
         raftcluster.join(
             tmp_path / "anew",
-            address=(recovered.facts["listen"][0], recovered.facts["listen"][1]),
+            address=(recovered._facts["listen"][0], recovered._facts["listen"][1]),
             token=token,
             node=f"mx{template.others[0]}",
             listen=("127.0.0.1", free_ports(1)[0]),
@@ -223,7 +223,7 @@ def test_recovery_is_refused_while_a_majority_is_reachable(template: ClusterWith
                 assert recovered.propose("counter", "a") == 21, "`force` makes a second cluster"
                 eventually(lambda: "recovered" in one.status()["alarms"])
                 assert one.propose("counter", "a") == 22
-                assert recovered.mesh.links() == {}
+                assert recovered._mesh.links() == {}
 
 
 def expire(paths: list[Path]) -> None:
@@ -253,7 +253,7 @@ def test_cluster_with_expired_certificates_restarts_without_recovery(
         assert "start them" in eventually(lambda: first.status()["alarms"].get("certificate-expired", ""))
         assert "expired" in str(raftcluster.verify_certificates(paths[0]).problems)
         with pytest.raises(LinkRefused, match="expired"):
-            dial_rooted(first.mesh.address, next(paths[0].glob("certificates/*/root.pem")).read_bytes(), {})
+            dial_rooted(first._mesh.address, next(paths[0].glob("certificates/*/root.pem")).read_bytes(), {})
         with (
             Node.open(paths[1], machines=[Counter()], ready_seconds=0),
             Node.open(paths[2], machines=[Counter()], ready_seconds=0),

@@ -46,7 +46,7 @@ def test_member_cannot_take_an_address_that_is_still_in_use() -> None:
 @pytest.mark.parametrize("size", [2, 3])
 def test_two_members_reconnect_after_swapping_addresses(tmp_path: Path, size: int) -> None:
     with Cluster(tmp_path, size) as cluster:
-        wanted = {0: cluster.nodes[1].mesh.address, 1: cluster.nodes[0].mesh.address}
+        wanted = {0: cluster.nodes[1]._mesh.address, 1: cluster.nodes[0]._mesh.address}
         for number, address in wanted.items():
             cluster.stop(number)
             raftcluster.readdress(cluster.path(number), listen=address)

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from raftcluster.codec import unpack
-from raftcluster.errors import Rejected, TryAgain, Unavailable
+from raftcluster.errors import InProgress, Rejected, TryAgain, Unavailable
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.changes.removal import Quorum
@@ -23,7 +23,7 @@ from tests.support.local_host import LocalHost
 @pytest.fixture(scope="module")
 def genesis(tmp_path_factory: pytest.TempPathFactory) -> bytes:
     path = tmp_path_factory.mktemp("cluster") / "mx1"
-    init(path, "mx1.example.org", ("0.0.0.0", 9777), ("192.0.2.1", 9777), "mta/1.0", cluster="mail", lab=True)
+    init(path, "mx1.example.org", ("0.0.0.0", 9777), ("192.0.2.1", 9777), "mta/1.0", cluster="mail")
     return (path / GENESIS).read_bytes()
 
 
@@ -78,7 +78,6 @@ def test_first_member_is_a_voter(host: LocalHost) -> None:
     assert (founder.name, founder.host, founder.port, founder.role) == ("mx1.example.org", "192.0.2.1", 9777, "voter")
     facts = Members(host).facts()
     assert facts.name == "mail"
-    assert facts.lab
     assert facts.founder == founder.node_id
     assert Members(host).get(founder.node_id) == Members(host).get("MX1.example.org.") == founder
 
@@ -120,7 +119,7 @@ def test_second_concurrent_certificate_rotation_is_refused(host: LocalHost) -> N
     assert bytes.fromhex(row.pin) == Members(host).list()[0].pins[0]
     assert 89 < (row.not_after - row.not_before) / 86_400 < 91
     Certs(host).rotate()
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises(TryAgain) as caught:
         Certs(host).rotate()
     assert code(caught) == "generation-under-way"
     assert caught.type is TryAgain
@@ -153,8 +152,8 @@ def test_removing_a_live_voter_is_refused_while_one_of_four_is_down() -> None:
         host.propose("cluster", unpack(command))
     voters = frozenset(log.head().voters)
     members = Members(host, quorum=lambda: Quorum(voters, voters - {"n4"}))
-    with pytest.raises(Rejected, match="must endorse the next certificates") as caught:
+    with pytest.raises(TryAgain, match="must endorse the next certificates") as caught:
         members.remove("mx3")
     assert code(caught) == "would-lose-quorum"
-    with pytest.raises(Unavailable, match="the removal of mx4 did not finish"):  # No reconciler runs here.
+    with pytest.raises(InProgress, match="the removal of mx4 did not finish"):  # No reconciler runs here.
         members.remove("mx4", wait_s=0)

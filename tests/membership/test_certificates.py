@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftcluster.codec import unpack
-from raftcluster.errors import Rejected, StorageFull, StorageRefusal, Unavailable
+from raftcluster.errors import Rejected, StorageFull, StorageRefusal, TryAgain, Unavailable
 from raftcluster.membership.certs import verify
 from raftcluster.membership.joining.join import Joined, Offer, import_bundle, join, write_bundle, write_request
 from raftcluster.membership.state.tables import ClusterView
@@ -29,7 +29,7 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.mesh import Mesh
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, MembershipNode, port
 from tests.support.helpers import eventually
 from tests.support.hierarchy import CertificateForger
@@ -127,8 +127,8 @@ def test_node_down_too_long_reports_that_it_needs_a_new_invitation(cluster: Memb
     rotate_and_wait(cluster, exclude=["mx3.example.org"])
     cluster.engine.now += MAX_ASLEEP_MS + 1
     node = restart_node(cluster, path)
-    eventually(lambda: "slept-too-long" in node.reconciler.troubles(), SECONDS, "it says so")
-    assert "invite it again" in node.reconciler.troubles()["slept-too-long"]
+    eventually(lambda: "slept-too-long" in node.reconciler.alarms(), SECONDS, "it says so")
+    assert "invite it again" in node.reconciler.alarms()["slept-too-long"]
     assert node.mesh.links() == {}
 
 
@@ -214,7 +214,7 @@ def test_node_ignores_its_removal_until_a_majority_confirms_it(
         caplog.clear()
         eventually(lambda: "removed: mx3.example.org was removed" in caplog.text, SECONDS, "it is told")
         assert not node.removed.is_set()
-        assert node.reconciler.troubles() == {}
+        assert node.reconciler.alarms() == {}
     cluster.add(second).start()
     assert node.removed.wait(SECONDS), "and believes it now"
 
@@ -226,7 +226,7 @@ def test_removal_notice_with_an_untrusted_certificate_is_ignored(cluster: Member
         stop_last_node(cluster)
     asked: list[object] = []
 
-    def claim(stream: Stream) -> None:
+    def claim(stream: TlsStream) -> None:
         stream.send({"nonce": b"0" * 16})
         asked.append(stream.receive())
         stream.close_with({"refused": "removed", "text": "you were removed", "remedy": ""})
@@ -239,7 +239,7 @@ def test_removal_notice_with_an_untrusted_certificate_is_ignored(cluster: Member
         node.start()
         eventually(lambda: len(asked) >= 2, SECONDS, "it is told so twice")
         assert not node.removed.is_set()
-        assert "removed" not in node.reconciler.troubles()
+        assert "removed" not in node.reconciler.alarms()
     finally:
         node.stop()
         claimer.close()
@@ -275,7 +275,7 @@ def test_rotation_aborts_and_names_the_member_that_is_down(cluster: MembershipCl
     number = cluster.certs.rotate()
     eventually(lambda: len(cluster.view().pending.requests) == 2, SECONDS)  # type: ignore[union-attr]
     cluster.engine.now += RETIRE_TIMEOUT_MS
-    with pytest.raises(Rejected, match=r"mx3\.example\.org did not answer") as caught:
+    with pytest.raises(TryAgain, match=r"mx3\.example\.org did not answer") as caught:
         cluster.certs.wait(number, seconds=SECONDS)
     assert caught.value.code == "aborted"
     assert "--exclude" in caught.value.remedy
@@ -324,7 +324,7 @@ def test_full_disk_during_a_rotation_delays_only_the_affected_node(
 
     monkeypatch.setattr(node.directory, "write", limited)
     number = cluster.certs.rotate()
-    eventually(lambda: StorageFull.code in node.reconciler.troubles(), SECONDS, "it says so")
+    eventually(lambda: StorageFull.code in node.reconciler.alarms(), SECONDS, "it says so")
     assert number in node.keystore.requests(), "the key is there, and is kept"
     assert number not in node.keystore.stored(), "the key is there, and is kept"
     eventually(lambda: len(cluster.view().pending.endorsements) >= 2, SECONDS, "the others trust it")  # type: ignore[union-attr]
@@ -332,7 +332,7 @@ def test_full_disk_during_a_rotation_delays_only_the_affected_node(
     full.clear()
     cluster.certs.wait(number, seconds=SECONDS)
     eventually(settled(cluster, number), SECONDS, "and is in the new one, as there is space again")
-    assert node.reconciler.troubles() == {}
+    assert node.reconciler.alarms() == {}
     assert verify(node.path).problems == []
 
 
@@ -449,8 +449,8 @@ def test_node_from_another_cluster_at_a_member_address_is_refused_and_reported(
             eventually(lambda: second.mesh.refusals.get("cluster", 0) > 0, SECONDS, "a refusal of its own kind")
         stop_last_node(cluster)
         lonely = cluster.nodes[0]
-        eventually(lambda: "other-cluster" in lonely.reconciler.troubles(), SECONDS, "and it is told")
-        assert other.nodes[0].cluster_id in lonely.reconciler.troubles()["other-cluster"]
+        eventually(lambda: "other-cluster" in lonely.reconciler.alarms(), SECONDS, "and it is told")
+        assert other.nodes[0].cluster_id in lonely.reconciler.alarms()["other-cluster"]
         assert other.nodes[0].mesh.links() == {} == lonely.mesh.links()
         assert path.exists()
     finally:

@@ -61,7 +61,7 @@ def test_no_secret_is_sent_in_clear_text(tmp_path: Path, monkeypatch: pytest.Mon
         eventually(lambda: len(made) >= 5, what="a key for each node and generation")
         tapped = {"{}:{}".format(*tap.address) for tap in taps}
         eventually(
-            lambda: tapped & {link.address for node in (first, second) for link in node.mesh.links().values()},
+            lambda: tapped & {link.address for node in (first, second) for link in node._mesh.links().values()},
             what="their link passes here",
         )
 

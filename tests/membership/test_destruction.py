@@ -275,9 +275,9 @@ def test_destroy_can_be_resumed_after_a_disk_full_error(
     with monkeypatch.context() as patched:
         patched.setattr(Archive, "_write", full)
         with pytest.raises(Refusal, match="No space left"):
-            destruction.finish(destroyed.directory.path, outlet=SystemLog(None, None))
+            destruction.finish(destroyed.directory.path, system_log=SystemLog(None, None))
     assert cleanup.is_marked(destroyed.directory.path)
-    destruction.finish(destroyed.directory.path, outlet=SystemLog(None, None))
+    destruction.finish(destroyed.directory.path, system_log=SystemLog(None, None))
     assert not destroyed.directory.path.exists()
 
 

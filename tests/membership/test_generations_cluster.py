@@ -62,7 +62,7 @@ def test_rotations_complete_during_repeated_leadership_transfers(three: Cluster)
         assert shown.generation == first + 3
         assert shown.asleep == []
         assert node.certs.verify().problems == []
-        assert {link.generation for link in node.mesh.links().values()} == {first + 3}
+        assert {link.generation for link in node._mesh.links().values()} == {first + 3}
 
 
 def try_rotate(node: object) -> int:

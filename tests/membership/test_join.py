@@ -15,7 +15,16 @@ from typing import Any
 import pytest
 
 from raftcluster.codec import pack
-from raftcluster.errors import LinkRefused, Rejected, StorageFull, StorageRefusal, Unavailable
+from raftcluster.errors import (
+    LinkRefused,
+    RaftclusterError,
+    Refusal,
+    Rejected,
+    StorageFull,
+    StorageRefusal,
+    TryAgain,
+    Unavailable,
+)
 from raftcluster.membership.joining.join import Joined, Offer, join
 from raftcluster.membership.joining.join_protocol import JOIN, JOIN_CONTEXT, proof_message
 from raftcluster.membership.reconciliation.decisions import GATHER_TIMEOUT_MS, RENEWAL_PAUSE_MS
@@ -59,8 +68,8 @@ def join_host(cluster: MembershipCluster, token: Token, number: int = 2, **other
     return join(cluster.folder / f"mx{number}", cluster.address, token, **(options | other))
 
 
-def join_refusal(cluster: MembershipCluster, token: Token, **other: Any) -> Rejected:
-    with pytest.raises(Rejected) as caught:
+def join_refusal(cluster: MembershipCluster, token: Token, **other: Any) -> RaftclusterError:
+    with pytest.raises((Rejected, Refusal)) as caught:
         join_host(cluster, token, **other)
     view = cluster.view()
     assert len(view.members) == 1, "nothing has changed"
@@ -97,7 +106,7 @@ def test_cluster_grows_to_three_and_rotates_certificates_without_disconnecting(c
     eventually(lambda: cluster.settled(4), what="generation 4")
     for pair in combinations(cluster.nodes, 2):
         eventually(partial(only_replaced, *pair), what="links are replaced, never missed")
-    assert all(node.reconciler.troubles() == {} for node in cluster.nodes)
+    assert all(node.reconciler.alarms() == {} for node in cluster.nodes)
     shown = cluster.certs.show()
     assert shown.generation == 4
     assert len(shown.certificates) == 3
@@ -247,7 +256,7 @@ def test_joiner_that_dies_after_getting_its_certificate_can_be_removed(cluster: 
     number = cluster.certs.rotate()
     eventually(lambda: len(cluster.view().pending.requests) == 1, what="it is waited for")  # type: ignore[union-attr]
     cluster.engine.now += COLLECT_TIMEOUT_MS
-    with pytest.raises(Rejected, match=r"mx2\.example\.org did not answer"):
+    with pytest.raises(TryAgain, match=r"mx2\.example\.org did not answer"):
         cluster.certs.wait(number, seconds=60.0)
     (given_up,) = [each for each in cluster.members.log() if each.action == "abort"]
     assert given_up.author == ITSELF

@@ -47,7 +47,7 @@ def first(tmp_path: Path) -> Iterator[Node]:
 def join_arguments(first: Node, name: str) -> dict[str, Any]:
     (port,) = free_ports(1)
     place = {"node": name.upper(), "listen": (HERE, port), "advertise": (f"{name}.invalid", port)}
-    return {**place, "address": first.mesh.address, "token": first.members.invite(name)}
+    return {**place, "address": first._mesh.address, "token": first.members.invite(name)}
 
 
 def hosts(node: Node) -> dict[str, str]:

@@ -8,14 +8,14 @@ from typing import Any, cast
 
 import pytest
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import FrameError, Rejected
 from raftcluster.membership.joining import join
 from raftcluster.membership.joining.join_protocol import receive_bundle
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.trust.manifests import MANIFEST, Manifest
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import certificates
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.support.hierarchy import Hierarchy
 
 OLD = Hierarchy(["id-1"], cluster_id="c1")
@@ -83,7 +83,7 @@ CORRUPTIONS = {
 
 def receive(directory: DataDirectory, bundle: Any, keystore: Keystore) -> join.Joined:
     node = {"name": "mx2.example.org", "listen": ["192.0.2.2", 9777], "product": "mta/1"}
-    taken = receive_bundle(cast("Stream", OneValueStream({"bundle": bundle})), lambda text: None)
+    taken = receive_bundle(cast("TlsStream", OneValueStream({"bundle": bundle})), lambda text: None)
     return join.store_member(taken, directory, keystore, NODE, node, list)
 
 
@@ -94,7 +94,7 @@ def test_malformed_bundle_is_rejected_and_creates_no_node(tmp_path: Path, name: 
         keystore = Keystore(directory, "c1", NODE)
         bundle = valid_bundle(keystore.request(UNNUMBERED))
         CORRUPTIONS[name](bundle)
-        with pytest.raises(Rejected):
+        with pytest.raises((Rejected, FrameError)):
             receive(directory, bundle, keystore)
         assert not (directory.path / "node.json").exists()
         joined = receive(directory, valid_bundle(keystore.request(UNNUMBERED)), keystore)

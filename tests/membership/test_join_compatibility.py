@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.errors import LinkRefused, Rejected
+from raftcluster.errors import LinkRefused, Refusal, Rejected
 from raftcluster.membership.joining import join
 from raftcluster.membership.joining.join import write_request
 from raftcluster.membership.state.records import SCHEMA
@@ -97,7 +97,7 @@ def test_incompatible_join_error_shows_the_mismatch_and_allowed_values(
     token = str(cluster.nodes[0].client.members.invite("mx2")["token"])
     for name, value in patched.items():
         monkeypatch.setattr(join if name == "SCHEMA" else handshake, name, value)
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises((Rejected, Refusal)) as caught:
         joiner(cluster, path, token, **other)()
     error = caught.value
     assert [each for each in said if each not in str(error)] == [], str(error)

@@ -240,8 +240,8 @@ def test_interrupted_teardown_loses_no_events(tmp_path: Path, monkeypatch: pytes
     with monkeypatch.context() as patched:
         patched.setattr(shutil, "rmtree", refuse)
         with pytest.raises(Refusal, match="Input/output error"):
-            finish(path, outlet=SystemLog(None, None))
-    finish(path, outlet=SystemLog(None, None))
+            finish(path, system_log=SystemLog(None, None))
+    finish(path, system_log=SystemLog(None, None))
     recorded = list(raftcluster.read_events(path))
     steps = [each["fields"]["step"] for each in recorded if each["event"] == "teardown-step"]
     assert steps[0] == f"{path}/certificates removed"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import FrameError, Rejected
 from raftcluster.membership.state.member_commands import EXPIRED_TOKEN_RETENTION_MS, MAX_TOKEN_LIFETIME
 from raftcluster.membership.state.records import SCHEMA
 from raftcluster.membership.state.tables import MAX_INVITATIONS, MAX_OLD_GENERATIONS, ClusterTables
@@ -704,7 +704,7 @@ def test_malformed_command_is_rejected_without_changing_state(command: Any) -> N
     log = invited()
     log.apply("begin", "x", joiner())
     before = dict(log.rows.rows)
-    with pytest.raises(Rejected):
+    with pytest.raises((Rejected, FrameError)):
         log.replicas[0][0].apply(command, log.rows, log.time)
     assert log.rows.rows == before
 

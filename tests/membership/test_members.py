@@ -12,7 +12,15 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.calls.protocol import describe, revive
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Removed, StorageRefusal, Unavailable
+from raftcluster.errors import (
+    OutcomeUnknown,
+    RaftclusterError,
+    Rejected,
+    Removed,
+    StorageRefusal,
+    TryAgain,
+    Unavailable,
+)
 from raftcluster.internal import limits
 from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.membership.state.tables import ClusterView
@@ -65,7 +73,7 @@ def cluster_of(folder: Path, size: int) -> Cluster:
 
 def join_anew(cluster: Cluster, number: int, token: str, path: Path, node: str) -> Node:
     """A new node, with an empty directory."""
-    via = next(iter(cluster.nodes.values())).facts["listen"]
+    via = next(iter(cluster.nodes.values()))._facts["listen"]
     join_with_retries(
         path,
         address=(via[0], via[1]),
@@ -107,7 +115,7 @@ def test_removing_the_leader_under_load_loses_no_writes(tmp_path: Path) -> None:
         assert refused == 0
         for node in (first, second):
             assert sorted(node.status()["voters"]) == sorted([first.id, second.id])
-            eventually(lambda n=node: gone.id not in n.mesh.links(), SECONDS)  # type: ignore[misc]
+            eventually(lambda n=node: gone.id not in n._mesh.links(), SECONDS)  # type: ignore[misc]
             assert gone.name not in [each.name for each in node.members.list()]
         try:
             assert isinstance(eventually(lambda: gone.failure, SECONDS), Removed)
@@ -136,9 +144,9 @@ def test_member_can_be_removed_only_if_a_quorum_remains(tmp_path: Path) -> None:
         dead, other = (number for number in range(3) if number != leader)
         cluster.stop(dead)
         node = cluster.nodes[leader]
-        eventually(lambda: len(node.mesh.links()) == 1, SECONDS)
+        eventually(lambda: len(node._mesh.links()) == 1, SECONDS)
         for needed in (leader, other):
-            with pytest.raises(Rejected) as caught:
+            with pytest.raises(TryAgain) as caught:
                 node.members.remove(f"mx{needed}")
             assert caught.value.code == "would-lose-quorum"
             assert f"down: mx{dead}" in caught.value.message
@@ -147,8 +155,8 @@ def test_member_can_be_removed_only_if_a_quorum_remains(tmp_path: Path) -> None:
         assert node.propose("counter", "a") == 1
         eventually(lambda: node.certs.show().generation == 3, SECONDS, "a generation without it")
         cluster.stop(other)
-        eventually(lambda: not node.mesh.links(), SECONDS)
-        with pytest.raises(Rejected) as caught:
+        eventually(lambda: not node._mesh.links(), SECONDS)
+        with pytest.raises(TryAgain) as caught:
             node.members.remove(f"mx{other}")
         assert caught.value.code == "no-quorum"
         assert "raftcluster recover" in caught.value.remedy
@@ -161,7 +169,7 @@ def test_dead_member_can_be_replaced_by_a_host_with_the_same_name(tmp_path: Path
         former = cluster.nodes[dead].id
         cluster.stop(dead)
         node = cluster.nodes[cluster.leader()]
-        eventually(lambda: former not in node.mesh.links(), SECONDS)
+        eventually(lambda: former not in node._mesh.links(), SECONDS)
         for number in range(10):
             node.propose("counter", f"{number}")
         token = node.members.replace(f"mx{dead}", f"mx{dead}")
@@ -187,7 +195,7 @@ def test_partitioned_member_does_not_report_quorum_loss_when_removed(
 
         def propose_without_it(reconciler: Reconciler, command: Any, *reason: Any) -> None:
             if command[0] == "removed":
-                eventually(lambda: gone.query("cluster", ClusterView.read).removing == gone.id)
+                eventually(lambda: gone.query("cluster", ClusterView.read, consistency="local").removing == gone.id)
                 cluster.partition([number], set(range(3)) - {number})
             if command[0] != "rotate":
                 propose(reconciler, command, *reason)
@@ -227,9 +235,9 @@ def test_readdressed_node_announces_its_address_and_keeps_its_id(tmp_path: Path)
             node = cluster.start(number)
             other = cluster.nodes[1 - number]
             assert node.id == who
-            assert node.mesh.address == where
+            assert node._mesh.address == where
             eventually(lambda n=other, w=who, at=where: _address(n, w) == at, SECONDS)  # type: ignore[misc]
-            eventually(lambda n=node: not n.directory.read_node()["announce"], SECONDS)  # type: ignore[misc]
+            eventually(lambda n=node: not n._directory.read_node()["announce"], SECONDS)  # type: ignore[misc]
             assert node.propose("counter", "a") == number + 1
         moved = cluster.nodes[0].members.get("mx1")
         cluster.nodes[0].members.move("mx1", "localhost", moved.port)

@@ -13,12 +13,11 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster.cli.main import main
 from raftcluster.consensus.replica import Replica
-from raftcluster.errors import Rejected, TryAgain
+from raftcluster.errors import TryAgain
 from raftcluster.internal import limits
 from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation import decisions
-from raftcluster.membership.state.member_commands import RENAME_MEMBER
 from raftcluster.membership.trust import generations
 from raftcluster.node import voters
 from raftcluster.server.control_server import ControlServer
@@ -28,11 +27,13 @@ from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
+FEATURE = "raftcluster.safe-defaults"
+
 
 def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # `apply` reads this constant. If it changed while the nodes run, a slow follower would diverge from its leader.
     monkeypatch.setattr(generations, "COLLECT_TIMEOUT_MS", 1_000)
-    with older_version(RENAME_MEMBER):
+    with older_version(FEATURE):
         cluster = Cluster(tmp_path, 3)
     with cluster:
         number, dead = 2, "mx2"
@@ -41,13 +42,13 @@ def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monke
             cluster.start(upgraded)
         cluster.stop(number)
         node = cluster.nodes[cluster.leader()]
-        eventually(lambda: len(node.mesh.links()) == 1, SECONDS)
+        eventually(lambda: len(node._mesh.links()) == 1, SECONDS)
         monkeypatch.setitem(Members.enable_feature.__kwdefaults__, "deadline", FEATURE_TIMEOUT)
         with pytest.raises(TryAgain):
-            node.members.enable_feature(RENAME_MEMBER, deadline=0)
+            node.members.enable_feature(FEATURE, deadline=0)
         eventually(lambda: [dead] in [feature.missing for feature in node.members.features()], SECONDS)
-        with pytest.raises(TryAgain, match=f"confirm the feature {RENAME_MEMBER}; down: {dead}") as caught:
-            node.members.rename(node.name, "other")
+        with pytest.raises(TryAgain, match=f"confirm the feature {FEATURE}; down: {dead}") as caught:
+            node.members.enable_feature(FEATURE)
         assert caught.value.code == "feature-missing"
         assert "upgrade" not in str(caught.value)
 
@@ -56,21 +57,21 @@ def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monke
         with monkeypatch.context() as patched:
             patched.setattr(node.members, "_quorum", lambda: Quorum(everyone, everyone))
             with pytest.raises(TryAgain, match=f"by all members yet; missing: {dead}") as caught:
-                node.members.enable_feature(RENAME_MEMBER, deadline=0)
+                node.members.enable_feature(FEATURE, deadline=0)
         assert caught.value.remedy.startswith("try again")
 
-        with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
+        with closing(ControlServer(node, node._directory.path / "control.sock")) as server:
             server.start()
-            invited = CliRunner().invoke(main, ["-C", str(node.directory.path), "invite", "mx3"])
+            invited = CliRunner().invoke(main, ["-C", str(node._directory.path), "invite", "mx3"])
         assert invited.exit_code == 0
         assert f"first start or remove {dead}" in invited.stderr
         assert invited.output.endswith(invited.stdout), "the token is the last line of the merged output"
         token, spare = invited.stdout.strip(), node.members.invite("mx3")
         node.members.invite("mx4")
-        how: dict[str, Any] = {"address": node.mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
+        how: dict[str, Any] = {"address": node._mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
         with monkeypatch.context() as patch:
             patch.setattr(decisions, "COLLECT_TIMEOUT_MS", 1_000)
-            with pytest.raises(Rejected, match=f"has no link to {dead}") as refused:
+            with pytest.raises(TryAgain, match=f"has no link to {dead}") as refused:
                 raftcluster.join(tmp_path / "new", token=token, **how)
         assert refused.value.code == "aborted"
         assert "members remove" in refused.value.remedy
@@ -87,10 +88,10 @@ def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, mo
         node = cluster.nodes[cluster.leader()]
         number = (cluster.leader() + 1) % 3
         cluster.stop(number)
-        eventually(lambda: len(node.mesh.links()) == 1, SECONDS)
+        eventually(lambda: len(node._mesh.links()) == 1, SECONDS)
         monkeypatch.setattr(limits, "DOWN_SECONDS", 0.0)
         monkeypatch.setattr(decisions, "COLLECT_TIMEOUT_MS", 1000 * SECONDS)
-        how: dict[str, Any] = {"address": node.mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
+        how: dict[str, Any] = {"address": node._mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
         joining = pool.submit(raftcluster.join, tmp_path / "new", token=node.members.invite("mx3"), **how)
         eventually(lambda: read(node).pending is not None or joining.done(), SECONDS)
         cluster.start(number, ready_seconds=0)
@@ -100,7 +101,7 @@ def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, mo
 def test_join_survives_a_temporary_loss_of_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2) as cluster, ThreadPoolExecutor(1) as pool:
         node = cluster.nodes[0]
-        how: dict[str, Any] = {"address": node.mesh.address, "node": "mx2", "listen": ("127.0.0.1", free_ports(1)[0])}
+        how: dict[str, Any] = {"address": node._mesh.address, "node": "mx2", "listen": ("127.0.0.1", free_ports(1)[0])}
         token = node.members.invite("mx2")
         cluster.stop(1)
         lines: list[str] = []
@@ -125,7 +126,7 @@ def test_removal_waits_for_a_briefly_disconnected_member(tmp_path: Path, monkeyp
 
         monkeypatch.setattr(Replica, "unlinked_for", observed)
         cluster.partition([0], [1])
-        eventually(lambda: not node.mesh.links(), SECONDS)
+        eventually(lambda: not node._mesh.links(), SECONDS)
         removal = pool.submit(node.members.remove, gone.name, wait_s=SECONDS)
         eventually(lambda: any(gaps) or removal.done(), SECONDS)
         cluster.heal()

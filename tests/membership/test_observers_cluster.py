@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster import Node
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.membership import api
 from raftcluster.membership.api import read
 from raftcluster.membership.reconciliation.reconciler import Reconciler
@@ -25,7 +25,7 @@ def add_observer(cluster: Cluster, folder: Path, name: str) -> Node:
     first = cluster.nodes[0]
     token = first.members.invite(name, observer=True, author="anna")
     listen = ("127.0.0.1", free_ports(1)[0])
-    address = tuple(first.facts["listen"])
+    address = tuple(first._facts["listen"])
     join_with_retries(folder / name, address=address, token=str(token), node=name, listen=listen, machines=[Counter()])
     return Node.open(folder / name, machines=[Counter()], ready_seconds=SECONDS, nameservers="none")
 
@@ -40,7 +40,7 @@ def set_role_with_retries(node: Node, name: str, role: str, author: str = "") ->
     def attempt() -> str | None:
         try:
             return node.members.set_role(name, role, deadline=SECONDS, author=author).role
-        except Rejected as error:
+        except TryAgain as error:
             if error.code not in ("no-quorum", "would-lose-quorum", "member-down"):
                 raise
             return None
@@ -91,7 +91,7 @@ def test_sole_voter_can_swap_roles_with_an_observer(tmp_path: Path, monkeypatch:
     def administer(*arguments):
         try:
             return real_administer(*arguments)
-        except Rejected as error:
+        except TryAgain as error:
             refusals.append(error.code)
             raise
 

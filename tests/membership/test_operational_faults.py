@@ -53,7 +53,7 @@ def join(cluster: Cluster, number: int, token: Any = None, name: str = "") -> No
     first, name = cluster.nodes[0], name or f"mx{number}"
     place = {"node": name, "listen": (HERE, free_ports(1)[0])}
     join_with_retries(
-        cluster.path(number), address=first.mesh.address, token=token or first.members.invite(name), **place
+        cluster.path(number), address=first._mesh.address, token=token or first.members.invite(name), **place
     )
 
 
@@ -124,7 +124,7 @@ def test_first_member_can_be_removed_right_after_two_concurrent_joins(single_nod
         named: list[int] = []
 
         def on_apply(index: int) -> None:
-            view = first.query("cluster", ClusterView.read)
+            view = first.query("cluster", ClusterView.read, consistency="local")
             if view.head is not None and len(first._replica.journal.voters()) == 3:
                 named.append(len(view.head.content().voters))
 
@@ -174,4 +174,4 @@ def test_address_change_without_a_quorum_is_reported_as_local_only(
             (Unavailable, OutcomeUnknown), match=f"mx0 dials and admits mx1 at {HERE}:{port}, but no quorum"
         ):
             cluster.nodes[0].members.move("mx1", HERE, port, wait_s=0)
-        eventually(lambda: [each.address for each in cluster.nodes[0].mesh.peers.values()] == [(HERE, port)])
+        eventually(lambda: [each.address for each in cluster.nodes[0]._mesh.peers.values()] == [(HERE, port)])

@@ -63,7 +63,7 @@ def test_product_can_be_renamed_with_a_rolling_restart(tmp_path: Path) -> None:
         assert node.members.facts().product == NEW
         eventually(cluster.settled, SECONDS, "all have applied that the former name ends")
         eventually(
-            lambda: not any(cluster.nodes[number].mesh._trust.hello("raft").get("products") for number in up),
+            lambda: not any(cluster.nodes[number]._mesh._trust.hello("raft").get("products") for number in up),
             what="their listeners know it",
         )
         cluster.stop(down)

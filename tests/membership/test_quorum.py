@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.trust.manifests import majority
 
@@ -19,20 +19,20 @@ def quorum_of(voters: int, up: str) -> Quorum:
 
 def test_removal_requires_a_quorum_among_the_remaining_voters() -> None:
     quorum_of(3, "01").check_removal("n2", NAMES)
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises(TryAgain) as caught:
         quorum_of(3, "01").check_removal("n1", NAMES)
     assert caught.value.code == "would-lose-quorum"
     assert caught.value.message == "without mx1, 2 of 2 voters are needed and 1 are up; down: mx2"
     quorum_of(3, "012").check_removal("n0", NAMES)
     quorum_of(2, "01").check_removal("n0", NAMES)
     quorum_of(5, "012").check_removal("n4", NAMES)
-    with pytest.raises(Rejected, match="without mx2, 3 of 4 voters are needed and 2 are up; down: mx3, mx4"):
+    with pytest.raises(TryAgain, match="without mx2, 3 of 4 voters are needed and 2 are up; down: mx3, mx4"):
         quorum_of(5, "012").check_removal("n2", NAMES)
 
 
 def test_no_member_is_removed_without_a_quorum() -> None:
     for gone in ("n0", "n1"):
-        with pytest.raises(Rejected) as caught:
+        with pytest.raises(TryAgain) as caught:
             quorum_of(2, "0").check_removal(gone, NAMES)
         assert caught.value.code == "no-quorum"
         assert "recover" in caught.value.remedy
@@ -50,7 +50,7 @@ def test_every_allowed_removal_leaves_a_quorum() -> None:
                 for gone in sorted(found.voters):
                     try:
                         found.check_removal(gone, NAMES)
-                    except Rejected:
+                    except TryAgain:
                         continue
                     assert Quorum(found.voters - {gone}, found.up - {gone}).has_quorum()
                     assert found.has_quorum()
@@ -61,7 +61,7 @@ def test_removal_is_refused_if_too_few_voters_remain_to_approve_certificates() -
     """One of four voters is down. After a removal two could commit, but three must endorse the next generation."""
     four = ["n0", "n1", "n2", "n3"]
     quorum_of(4, "012").check_removal("n2", NAMES)
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises(TryAgain) as caught:
         quorum_of(4, "012").check_endorsers("n2", four, four, NAMES)
     assert caught.value.code == "would-lose-quorum"
     assert caught.value.message == (
@@ -78,7 +78,7 @@ def test_removal_is_refused_if_too_few_voters_remain_to_approve_certificates() -
 
 
 def test_removal_is_refused_if_the_only_manifest_signer_is_down() -> None:
-    with pytest.raises(Rejected, match=r"mx0 is down.*raftcluster recover") as caught:
+    with pytest.raises(TryAgain, match=r"mx0 is down.*raftcluster recover") as caught:
         quorum_of(3, "12").check_endorsers("n0", ["n0"], ["n0", "n1", "n2"], NAMES)
     assert caught.value.code == "endorsement-needed"
 

@@ -81,14 +81,14 @@ class Founder:
             on_destroyed=lambda: self.end("destroyed"), on_removed=lambda: self.end("removed"), hello=ABOUT,
         )  # fmt: skip
         self.ended: list[str] = []
-        self.trouble: Exception | None = None
+        self.problem: Exception | None = None
         self.step_until(lambda: self.view().active is not None)
 
     def end(self, why: str) -> None:
-        """Record a request to stop the node. If `trouble` is set, raise it once instead."""
-        trouble, self.trouble = self.trouble, None
-        if trouble is not None:
-            raise trouble
+        """Record a request to stop the node. If `problem` is set, raise it once instead."""
+        problem, self.problem = self.problem, None
+        if problem is not None:
+            raise problem
         self.ended.append(why)
 
     def view(self) -> ClusterView:
@@ -100,7 +100,7 @@ class Founder:
             if condition():
                 return
             self.reconciler.step()
-        raise AssertionError(f"not so after 50 steps: {self.reconciler.troubles()}")
+        raise AssertionError(f"not so after 50 steps: {self.reconciler.alarms()}")
 
     def admit(self, node: str) -> None:
         """Admit a host and issue its certificate, so that the next step adds it as a peer."""
@@ -180,18 +180,18 @@ def test_switching_to_a_new_certificate_is_retried_after_an_io_error(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", [StorageFull("no space"), Unavailable("no more threads")])
+@pytest.mark.parametrize("problem", [StorageFull("no space"), Unavailable("no more threads")])
 @pytest.mark.parametrize("why", ["removed", "destroyed"])
 def test_shutdown_is_retried_after_an_error(
-    founder: Founder, why: str, trouble: Exception, monkeypatch: pytest.MonkeyPatch
+    founder: Founder, why: str, problem: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the node would go on after its removal, or after the cluster's destruction."""
     if why == "removed":
         monkeypatch.setattr(reconciler, "decide", lambda view, local: [StopRemoved()])
     else:
         founder.engine.propose("cluster", ["destroy", "e1", "mail", False, "moved", False])
-    founder.trouble = trouble
-    founder.step_until(lambda: founder.trouble is None)
+    founder.problem = problem
+    founder.step_until(lambda: founder.problem is None)
     assert founder.ended == []
     founder.step_until(lambda: founder.ended)
     founder.reconciler.step()

@@ -38,7 +38,10 @@ def test_observer_is_notified_of_its_removal_without_polling(tmp_path: Path, mon
 )
 def test_removal_warns_only_if_the_host_may_not_have_been_told(tmp_path: Path, command: str, is_down: bool) -> None:
     with clusters.Cluster(tmp_path, 3) as cluster:
-        eventually(lambda: len(cluster.nodes[0].query("cluster", ClusterView.read).chain_voters()) == 3, SECONDS)
+        eventually(
+            lambda: len(cluster.nodes[0].query("cluster", ClusterView.read, consistency="local").chain_voters()) == 3,
+            SECONDS,
+        )
         if is_down:
             cluster.stop(2)
         cluster.stop(0)
@@ -56,9 +59,11 @@ def test_removal_warns_only_if_the_host_may_not_have_been_told(tmp_path: Path, c
 def test_removal_warns_of_a_host_that_is_linked_but_does_not_answer(tmp_path: Path, monkeypatch) -> None:
     with clusters.Cluster(tmp_path, 3) as cluster:
         node = cluster.nodes[0]
-        eventually(lambda: len(node.query("cluster", ClusterView.read).chain_voters()) == 3, SECONDS)
+        eventually(
+            lambda: len(node.query("cluster", ClusterView.read, consistency="local").chain_voters()) == 3, SECONDS
+        )
         monkeypatch.setattr(cluster.nodes[2]._overview, "_is_started", False)
-        with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
+        with closing(ControlServer(node, node._directory.path / "control.sock")) as server:
             server.start()
             done = run(cluster.path(0), "members", "remove", "mx2")
         assert done.returncode == 0, done.stderr

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
 from raftcluster.membership.changes import roles
 from raftcluster.membership.changes.removal import Quorum
@@ -107,7 +107,7 @@ def test_demoting_the_last_voter_or_setting_an_unknown_role_is_refused() -> None
 )
 def test_role_change_is_refused_while_too_few_members_are_up(node: str, role: str, up: set[str], code: str) -> None:
     view = with_observer().view
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises(TryAgain) as caught:
         roles.check_change(view, Quorum(frozenset({"n1", "n2", "n3"}), frozenset(up)), view.members[node], role)
     assert caught.value.code == code
 

@@ -71,8 +71,8 @@ def test_leader_takes_no_vote_until_the_others_acknowledge(tmp_path: Path, monke
     with three_voters(tmp_path) as (leader, leaving, silent):
         with silence(silent):
             leader._runtime.propose("cluster", ["leaving", leaving.id])
-            troubles = leader._membership.reconciler.troubles
-            eventually(lambda: troubles() or len(leader.status()["voters"]) < 3, SECONDS)
+            alarms = leader._membership.reconciler.alarms
+            eventually(lambda: alarms() or len(leader.status()["voters"]) < 3, SECONDS)
             assert len(leader.status()["voters"]) == 3
             leader.config.set("accepted", 1)
         eventually(lambda: leaving.id not in view_of(leader).live(), SECONDS)

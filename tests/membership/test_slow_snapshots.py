@@ -15,7 +15,7 @@ from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import generations
 from raftcluster.node.replication import Replication
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually, free_ports
 
@@ -30,12 +30,12 @@ def test_returning_member_waits_until_a_joining_member_has_caught_up(
     may_copy = threading.Event()
     serve = Replication.serve_snapshot
 
-    def serve_late(replication: Replication, stream: Stream) -> None:
+    def serve_late(replication: Replication, stream: TlsStream) -> None:
         may_copy.wait()
         serve(replication, stream)
 
     def generation() -> int:
-        return first.query("cluster", ClusterView.read).active.number
+        return first.query("cluster", ClusterView.read, consistency="local").active.number
 
     def has_cut_its_log() -> bool:
         first.config.set("test/key", str(first.config.revision()))

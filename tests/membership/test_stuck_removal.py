@@ -41,7 +41,7 @@ def test_advice_ends_a_removal_whose_endorser_is_lost(tmp_path: Path, monkeypatc
         node, leaving, staying, lost = (cluster.nodes[number] for number in range(4))
 
         def view() -> ClusterView:
-            return node.query("cluster", ClusterView.read)
+            return node.query("cluster", ClusterView.read, consistency="local")
 
         def step_if_gone() -> NextStep | None:
             step = node.status()["next_step"]

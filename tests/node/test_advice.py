@@ -29,7 +29,7 @@ from raftcluster.status import AlternativeRow, NextStep
 from raftcluster.testing import Cluster
 from raftcluster.testing.cluster import SETTINGS
 from tests.chaos.stories.screen import missing_on_screen
-from tests.library.versioned_rows import Rows, Rows2
+from tests.library.versioned_rows import Added, Rows
 from tests.support.helpers import eventually
 
 START = "systemctl start raftcluster"
@@ -317,7 +317,7 @@ def test_overload_alarms_mention_cpu_starvation() -> None:
 
 
 def test_recovering_again_is_suggested_only_as_a_last_resort() -> None:
-    sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
+    sample = replace(sample_of(2), alarms={"recovered": "mx2 has left this cluster"})
     step = advice_for(sample.situation(["id2"]))
     assert "mx1# raftcluster recover" in command_lines(alternative_if(step, "gone mx2", "no-later-host mx1"))
     assert "in place of mx2" in alternative_if(step, "gone mx2", "later-host mx1")["commands"][0]["text"]
@@ -381,10 +381,10 @@ def test_recovery_is_not_suggested_while_an_incompatible_peer_is_running(
         # A node without a leader closes only after the deadline of a call.
         request.getfixturevalue("default_call_deadlines")
         monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
-        with Node.open(cluster.path(1), machines=[Rows2()], ready_seconds=0, **SETTINGS) as node:
+        with Node.open(cluster.path(1), machines=[Rows(), Added()], ready_seconds=0, **SETTINGS) as node:
             for each in (node, cluster[0]):
-                eventually(lambda: "schemas differ: rows" in remedy(each, "member-down"))  # noqa: B023
-                eventually(lambda: "schemas differ: rows" in remedy(each, "no-quorum"))  # noqa: B023
+                eventually(lambda: "schemas differ: added" in remedy(each, "member-down"))  # noqa: B023
+                eventually(lambda: "schemas differ: added" in remedy(each, "no-quorum"))  # noqa: B023
             cluster.kill(0)
             eventually(lambda: " recover --app MODULE:NAME" in remedy(node, "no-quorum"))
         cluster.start(0)
@@ -393,7 +393,7 @@ def test_recovery_is_not_suggested_while_an_incompatible_peer_is_running(
 
 @pytest.mark.parametrize(("code", "advice"), [("firewall", "CAP_NET_ADMIN"), ("maillog", "free space")])
 def test_firewall_and_mail_log_alarms_suggest_a_fix(code: str, advice: str) -> None:
-    (found,) = of_node(replace(sample_of(3), troubles={code: "Permission denied"}), ())
+    (found,) = of_node(replace(sample_of(3), alarms={code: "Permission denied"}), ())
     assert advice in found.alarm.remedy
 
 
@@ -463,19 +463,6 @@ def test_command_suggested_for_a_remote_host_omits_the_local_data_directory() ->
     launcher = Launcher("mx1", "/srv/node")
     assert launcher.run("mx1", "verify").line == "raftcluster -C /srv/node verify"
     assert launcher.run("mx2", "verify").text == "specify the data directory of mx2 with -C"
-
-
-def test_repair_steps_from_a_version_0_4_node_can_be_displayed() -> None:
-    remove = NextStep(
-        cause="mx3 is gone; mail is lost", host="mx1", command="raftcluster members remove mx3", if_gone=None
-    )
-    assert step_lines(NextStep(cause="mx3 is down", host="mx3", command=START, if_gone=remove)) == [
-        "cause  mx3 is down",
-        f"1.     mx3# {START}",
-        "2.     if mx3 or its data is lost for good:",
-        "         mx1# raftcluster members remove mx3  # mx3 is gone; mail is lost",
-        "",
-    ]
 
 
 OPEN_PORT = "nft insert rule inet filter input tcp dport 9777 accept"

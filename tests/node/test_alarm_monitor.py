@@ -71,11 +71,11 @@ def test_joining_member_that_disconnects_is_reported_down_immediately(tmp_path, 
         node = cluster.nodes[0]
         token = str(node.members.invite("new"))
         listen = ("127.0.0.1", *free_ports(1))
-        join_with_retries(tmp_path / "new", address=node.mesh.address, token=token, node="new", listen=listen)
+        join_with_retries(tmp_path / "new", address=node._mesh.address, token=token, node="new", listen=listen)
         with DataDirectory.open(tmp_path / "new") as directory:  # It waits for a copy of the tables, which never comes.
             directory.update_node(**{REJOINED: True})
         with Node.open(tmp_path / "new", ready_seconds=0, nameservers="none"):
-            eventually(node.mesh.links)
+            eventually(node._mesh.links)
         eventually(lambda: "member-down" in node.status()["alarms"])
 
 

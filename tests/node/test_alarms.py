@@ -21,12 +21,12 @@ from raftcluster.node.alarms.ledger import AlarmChange, AlarmLedger
 from raftcluster.node.alarms.tracker import AlarmTracker
 
 NAMES = {"a": "mx1", "b": "mx2", "c": "mx3"}
-FULL = {"troubles": {"storage": "full: no space"}}
+FULL = {"alarms": {"storage": "full: no space"}}
 
 
 class AlarmSimulation:
-    def __init__(self, seed=0, commands="abc", older=""):
-        self.now, self.chance, self.commands, self.older = 0.0, random.Random(seed), commands, older
+    def __init__(self, seed=0, commands="abc"):
+        self.now, self.chance, self.commands = 0.0, random.Random(seed), commands
         self.mute = set()
         """Links that are up, but carry nothing from the first node to the second."""
         self.trackers, self.up, self.cut, self.faults = {}, set(), set(), {}
@@ -44,15 +44,14 @@ class AlarmSimulation:
         found, self.announcers = [], set()
         for _ in range(int(2 * seconds)):
             self.now += 0.5
-            nodes = sorted(self.up - set(self.older))
+            nodes = sorted(self.up)
             for node in self.chance.sample(nodes, len(nodes)):
                 links = {peer: 0.001 for peer in sorted(self.up - {node}) if not {node + peer, peer + node} & self.cut}
-                older = links.keys() & set(self.older)
-                sample = NodeSample(NAMES[node], NAMES, list(NAMES), min(self.up) if links else None, links, older)
+                sample = NodeSample(NAMES[node], NAMES, list(NAMES), min(self.up) if links else None, links)
                 for change in self.trackers[node].step(self.now, replace(sample, **self.faults.get(node, {}))):
                     found.append("-+"[change.is_raised] + change.alarm.title)
                     self.announcers.add(node)
-                for peer in links.keys() - older:
+                for peer in links:
                     message = unpack(pack(self.trackers[node].message(peer)))
                     messages.check(message, 0)
                     if node + peer not in self.mute:
@@ -143,7 +142,7 @@ def test_last_running_node_announces_alarms_without_a_quorum():
     simulation.up = {"c"}
     alarms = ["member-down mx1", "member-down mx2", "no-quorum"]
     assert simulation.run(10) == [f"+{each}" for each in alarms]
-    simulation.faults["c"] = {"troubles": {"alone": "the same in other words"}}
+    simulation.faults["c"] = {"alarms": {"alone": "the same in other words"}}
     simulation.start("c")
     assert simulation.run(30) == []
     simulation.start("a")
@@ -173,15 +172,6 @@ def test_disk_full_alarm_persists_while_the_affected_node_is_down():
     assert "mx2 is down or unreachable, the disk of mx1 is full" in simulation.text("c")
     simulation.up.remove("a")
     assert simulation.run(30) == ["+member-down mx1"]
-
-
-def test_alerts_are_sent_in_a_mixed_version_cluster():
-    simulation = AlarmSimulation(commands="c", older="a")
-    simulation.up.remove("a")
-    assert simulation.run(10) == ["+member-down mx1"]
-    assert simulation.announcers == {"c"}
-    simulation.up.add("a")
-    assert simulation.run(10) == ["-member-down mx1"]
 
 
 @pytest.mark.slow
@@ -276,7 +266,7 @@ def test_process_pause_does_not_clear_a_disk_stall_alarm():
 
 def test_node_cut_off_from_the_leader_does_not_report_a_lost_quorum():
     simulation = AlarmSimulation()
-    simulation.cut, simulation.faults["c"] = {"ac"}, {"leader": None, "troubles": {"alone": "raftcluster recover"}}
+    simulation.cut, simulation.faults["c"] = {"ac"}, {"leader": None, "alarms": {"alone": "raftcluster recover"}}
     assert simulation.run(30) == ["+link-down mx1 and mx3", "+no-leader mx3"]
     for text in map(simulation.text, NAMES):
         assert "repair the network between mx3 and mx1" in text
@@ -411,8 +401,8 @@ def test_flapping_link_raises_a_single_alarm():
     ("fault", "title", "words"),
     [
         ({"disk": DiskSpace("/data", 50 * limits.MIB, limits.GIB)}, "disk-low mx2", "50 MiB left for /data"),
-        ({"troubles": {"config": "not applied"}}, "config mx2", "on mx2: not applied"),
-        ({"troubles": {"storage": "failed: I/O error"}}, "storage mx2", "check the disk of that host"),
+        ({"alarms": {"config": "not applied"}}, "config mx2", "on mx2: not applied"),
+        ({"alarms": {"storage": "failed: I/O error"}}, "storage mx2", "check the disk of that host"),
         ({"certificate_days": 20}, "certificate-expiring", "expire in 20 days"),
         ({"skews": {"c": -9.0, "a": 0.1}}, "clock mx3", "mx3 is -9.0 s off"),
         ({"skews": {"b": 864e3, "c": 0.0}, "time_lag": -864e3}, "clock mx3", "-864000.0 s off cluster time"),
@@ -421,8 +411,8 @@ def test_flapping_link_raises_a_single_alarm():
         ({"unresolved": {"q.invalid": "mx3"}}, "lookup mx2", "q.invalid of member mx3"),
         ({"links": {"a": 0.001, "c": 0.8}}, "link-slow mx2 and mx3", "0.8 s"),
         ({"links": {"a": 0.001, "c": 0.8}, "lines": {"c": 0.8}}, "link-slow mx2 and mx3", "0.8 s"),
-        ({"troubles": {"firewall": "nft\nfails \udcff" + "x" * 5000}}, "firewall mx2", "on mx2: nft fails"),
-        ({"troubles": {"tables-differ": "mx1 and mx3"}}, "tables-differ", "mx1 and mx3"),
+        ({"alarms": {"firewall": "nft\nfails \udcff" + "x" * 5000}}, "firewall mx2", "on mx2: nft fails"),
+        ({"alarms": {"tables-differ": "mx1 and mx3"}}, "tables-differ", "mx1 and mx3"),
     ],
 )
 def test_persistent_fault_raises_one_alarm_visible_on_all_nodes(fault, title, words):
@@ -438,7 +428,7 @@ def test_persistent_fault_raises_one_alarm_visible_on_all_nodes(fault, title, wo
 @pytest.mark.parametrize(("full", "has_outage"), [("b", False), ("bc", True)])
 def test_outage_is_reported_only_if_a_majority_of_disks_are_full(full, has_outage):
     simulation = AlarmSimulation()
-    simulation.faults = {node: {"troubles": {"storage": "full: no space"}} for node in full}
+    simulation.faults = {node: {"alarms": {"storage": "full: no space"}} for node in full}
     simulation.run(4)
     sample = NodeSample("mx1", NAMES, list(NAMES), "a", {"b": 0.001, "c": 0.001})
     assert simulation.trackers["a"].has_outage(sample) is has_outage
@@ -483,12 +473,11 @@ def test_alarm_text_is_not_expanded_by_the_shell(tmp_path, monkeypatch):
 def test_health_output_follows_the_monitoring_plugin_format():
     rows = [{"id": node, "name": name, "linked": node != "c"} for node, name in NAMES.items()]
     status = {"name": "mx1", "leader": "b", "members": rows, "commit_index": 5, "applied_index": 4, "alarms": {}}
-    status |= {"failure": None, "storage": "ok"}
+    status |= {"failure": None, "storage": "ok", "state_age": 0.0, "alarms_age": 0.0}
     alarms = [ClusterAlarm("clock", "mx1", "a|b").to_value(), ClusterAlarm("storage", "mx2", "full").to_value()]
     found = [NodeHealth.from_status({**status, "cluster_alarms": alarms[:count]}) for count in range(3)]
     assert [each.exit_code for each in found] == [0, 1, 2]
     assert str(found[2]) == "RAFTCLUSTER CRITICAL - full; a b | members=3 linked=2 alarms=2 unapplied=1"
-    assert NodeHealth.from_status(status).summary == "mx3 is not linked", "a node of release 0.1.0"
     assert NodeHealth.from_error(MissingPrivilege("no")).exit_code == 3
 
 

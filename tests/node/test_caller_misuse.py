@@ -41,7 +41,7 @@ MAIL: dict[str, Any] = {"client": "192.0.2.9", "sender": "a@example.net", "recip
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
     path = tmp_path / "node"
-    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
+    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     with Node.open(path, machines=[Counter()]) as node:
         yield node
 
@@ -97,7 +97,7 @@ def test_on_apply_callback_can_read_tables_while_the_node_closes(node: Node) -> 
     def listener(index: int) -> None:
         is_applying.set()
         is_closing.wait(30)
-        found.append(node.query("counter", lambda tables, _: tables.get("totals", b"a")))
+        found.append(node.query("counter", lambda tables, _: tables.get("totals", b"a"), consistency="local"))
 
     node.on_apply("counter", listener)
     node.submit("counter", "a", lambda value, error: None)
@@ -154,12 +154,12 @@ def test_retry_after_the_result_is_evicted_is_not_applied_twice(node: Node) -> N
     node._replica.applier._ring._capacity = 4
     set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
-        node.propose("counter", "a", id=IDENT, deadline=0.1)
+        node._runtime.propose("counter", "a", id=IDENT, deadline=0.1)  # As the library does with an id that it draws.
     set_health(node, "ok")
     for _ in range(10):
         node.propose("counter", "b")
     with pytest.raises(OutcomeUnknown):
-        node.propose("counter", "a", id=IDENT)
+        node._runtime.propose("counter", "a", id=IDENT)
     assert node.propose("counter", "a") == 2
 
 
@@ -219,7 +219,7 @@ def test_close_in_a_forked_child_does_not_affect_the_parent(node: Node) -> None:
             os._exit(0)
     assert os.waitpid(child, 0)[1] == 0
     with pytest.raises(StorageRefusal):
-        Node.open(node.directory.path)
+        Node.open(node._directory.path)
     assert node.propose("counter", "a") == 1
 
 

@@ -77,7 +77,7 @@ def extension_class(**attributes: object) -> Any:
 
 
 def extension_of(node: Node) -> Any:
-    return next(each for each in node.extensions if each.name == "mine")
+    return next(each for each in node._extensions if each.name == "mine")
 
 
 def create(path: Path) -> Path:
@@ -193,9 +193,9 @@ def test_extension_instance_cannot_be_shared_by_two_open_nodes(directory: Path, 
         for _ in range(2):  # A refusal does not release the instance.
             with pytest.raises(Rejected, match="open in another node"):
                 Node.open(other, extensions=[extension])
-        assert extension.context.node is node
+        assert extension.context.node.config is node.config
     with Node.open(other, extensions=[extension]) as node:
-        assert extension.context.node is node
+        assert extension.context.node.config is node.config
 
 
 def test_open_without_a_required_extension_fails_and_preserves_data(directory: Path) -> None:
@@ -319,10 +319,10 @@ def test_failing_hooks_raise_an_alarm_without_breaking_the_service(directory: Pa
         assert status["role"] == "leader"
         assert status["first"] == 1
         assert list(status["alarms"]) == ["extension"]
-        troubles = {text.split()[2]: text for text in status["alarms"]["extension"].split("; ")}
+        problems = {text.split()[2]: text for text in status["alarms"]["extension"].split("; ")}
         for number, (hook, _, words) in enumerate(FAULTS):
-            assert hook in troubles[f"e{number}"]
-            assert words in troubles[f"e{number}"]
+            assert hook in problems[f"e{number}"]
+            assert words in problems[f"e{number}"]
         eventually(lambda: NodeHealth.from_status(web.control.status()).level == "warning")
 
 

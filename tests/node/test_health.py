@@ -94,7 +94,7 @@ def test_repeated_error_in_a_state_machine_tick_is_logged_once(node, machine, ca
 
     machine.tick = lambda tables, time: tables.put("rows", b"key", b"value") or 1 / 0
     assert [node.propose("mine", number) for number in range(3)] == [0, 1, 2]
-    assert node.query("mine", lambda tables, time: tables.scan("rows")) == []
+    assert node.query("mine", lambda tables, time: tables.scan("rows"), consistency="local") == []
     assert [each.code for each in wait_for_health_text(node, "'mine' raises ZeroDivisionError in tick").alarms] == [
         "machine"
     ]
@@ -141,7 +141,7 @@ def test_alarm_for_an_infinite_loop_in_apply_suggests_fixing_the_code(node, mach
         eventually(lambda: "in endless_loop" in caplog.text, what="the node logs the stack without being asked")
         with pytest.raises(Unavailable, match="'mine' has not returned") as caught:
             node.wait_ready(0.1)
-        advice = explain(node.directory.path, caught.value, is_silent=True).to_remedy()
+        advice = explain(node._directory.path, caught.value, is_silent=True).to_remedy()
     finally:
         corrected.set()
         caller.join()

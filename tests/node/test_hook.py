@@ -19,7 +19,7 @@ def test_base_exception_in_an_application_hook_is_reported_and_logged(kind, capl
     monkeypatch.setattr(hook, "HOOK_SECONDS", 60)
     status = hook.Hook("shop", "status", is_built_in=False)
     assert status.ask(raising(kind)) is None
-    assert status.trouble == f"the extension shop raises {kind.__name__} in status"
+    assert status.problem == f"the extension shop raises {kind.__name__} in status"
     assert "Traceback" in caplog.text
 
 

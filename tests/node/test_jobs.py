@@ -126,7 +126,7 @@ class NodeWithJobs:
 
     def unanswered(self) -> dict[str, int]:
         """Return the requests without a verdict by their reasons, as the metrics have them."""
-        (checks,) = (each.values for each in self.node.extensions.metrics() if each.name == "checks_total")
+        (checks,) = (each.values for each in self.node._extensions.metrics(taken=()) if each.name == "checks_total")
         return {reason: count for (action, reason), count in checks.items() if action == "none"}
 
     def send_to_policy(self, text: str) -> None:
@@ -174,11 +174,11 @@ class NodeWithJobs:
 
     def wait_for_clock(self, seconds: float) -> None:
         """Wait until the node has judged its jobs for this long, and assert that none is in trouble meanwhile."""
-        end = self.node.supervision.jobs.now + seconds
+        end = self.node._supervision.jobs.now + seconds
 
         def has_passed() -> bool:
-            assert self.node.supervision.troubles() == {}
-            return self.node.supervision.jobs.now >= end
+            assert self.node._supervision.alarms() == {}
+            return self.node._supervision.jobs.now >= end
 
         eventually(has_passed)
 
@@ -297,7 +297,7 @@ def test_alarms_on_an_idle_node_persist_until_the_fault_is_fixed(site: NodeWithJ
             with suppress(OSError, RaftclusterError):
                 attempt()
         eventually(has_alarms)
-        clock = site.node.supervision.jobs
+        clock = site.node._supervision.jobs
         end = clock.now + 1
         patch.setattr(jobs, "QUIET_SECONDS", 0.0)
         eventually(lambda: clock.now > end)
@@ -317,11 +317,11 @@ def test_policy_server_is_degraded_while_at_its_connection_limit(
             idle.enter_context(site.connect_to_policy())
         for _ in range(jobs.FAILURES):
             site.send_to_policy("GET / HTTP/1.0\r\n\r\n")
-        assert site.node.extensions.check_counts() == (0, 0)
+        assert site.node._extensions.check_counts() == (0, 0)
         site.ask_policy()
         eventually(lambda: [each.code for each in site.health().alarms] == ["degraded"])
-        failed = site.node.extensions.check_counts().degraded
-        eventually(lambda: site.node.extensions.check_counts().degraded > failed, what="probes without traffic")
+        failed = site.node._extensions.check_counts().degraded
+        eventually(lambda: site.node._extensions.check_counts().degraded > failed, what="probes without traffic")
         assert site.health().level == "critical"
         monkeypatch.setattr("raftcluster.node.alarms.progress.DEGRADED_QUIET_SECONDS", math.inf)
     eventually(lambda: site.health().level == "ok", what="the recovery without traffic")
@@ -348,7 +348,7 @@ def test_failed_greylist_check_is_counted_once(site: NodeWithJobs, monkeypatch: 
             with suppress(RaftclusterError):
                 way({"client": client, "client_name": None, "sender": "", "recipient": "b@c", "instance": None})
             assert site.unanswered()[reason] == count
-        assert (site.node.extensions.check_counts().degraded > 0) == (reason == "error")
+        assert (site.node._extensions.check_counts().degraded > 0) == (reason == "error")
         monkeypatch.setattr(Pipeline, "prepare", fail)
 
 
@@ -414,7 +414,7 @@ def test_host_pause_is_not_reported_as_a_hang(site: NodeWithJobs, monkeypatch: p
 
     monkeypatch.setattr(jobs, "HANG_SECONDS", 30.0)
     monkeypatch.setattr(AlarmMonitor, "_track", track_after_a_pause)
-    with jobs.Job(site.node.supervision.jobs, "it is not done").step():
+    with jobs.Job(site.node._supervision.jobs, "it is not done").step():
         site.wait_for_clock(1)
 
 
@@ -422,12 +422,12 @@ def test_job_failures_during_an_outage_are_not_reported_after_recovery(monkeypat
     monkeypatch.setattr("raftcluster.node.alarms.tracker.BEHIND_SECONDS", 0.5)
     with Cluster(2, mail=False) as cluster:
         node = cluster[0]
-        job = jobs.Job(node.supervision.jobs, "it is not done")
+        job = jobs.Job(node._supervision.jobs, "it is not done")
         cluster.kill(1)
-        eventually(lambda: node.supervision.jobs._had_outage)
+        eventually(lambda: node._supervision.jobs._had_outage)
         for _ in range(jobs.FAILURES):
             job.note_failure(PlantedError())
         cluster.start(1)
-        end = node.supervision.jobs.now + 2 * jobs.FAILING_SECONDS
-        eventually(lambda: node.supervision.jobs.now > end)
-        assert node.supervision.troubles() == {}
+        end = node._supervision.jobs.now + 2 * jobs.FAILING_SECONDS
+        eventually(lambda: node._supervision.jobs.now > end)
+        assert node._supervision.alarms() == {}

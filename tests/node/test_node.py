@@ -53,7 +53,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def init_single_node(tmp_path: Path) -> Path:
     path = tmp_path / "node"
-    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
+    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     return path
 
 
@@ -63,7 +63,9 @@ def test_command_is_applied_once_and_visible_on_all_nodes(cluster: Cluster) -> N
     assert totals == list(range(1, 10))
     for node in cluster.nodes.values():
         assert node.query("counter", lambda t, now: t.get("totals", b"a"), consistency="linearizable") == b"9"
-        assert eventually(lambda n=node: n.query("counter", lambda t, now: t.get("totals", b"a")) == b"9")  # type: ignore[misc]
+        assert eventually(
+            lambda n=node: n.query("counter", lambda t, now: t.get("totals", b"a"), consistency="local") == b"9"
+        )  # type: ignore[misc]
         assert node.query("counter", lambda t, now: t.get("totals", b"a"), consistency=30.0) is not None
 
 
@@ -97,7 +99,7 @@ def test_rejected_or_failed_command_is_rolled_back(cluster: Cluster) -> None:
     with pytest.raises(Rejected, match="no state machine is called 'nobody'"):
         node.propose("nobody", 1)
     with pytest.raises(Rejected, match="no state machine is called 'nobody'"):
-        node.query("nobody", lambda t, now: None)
+        node.query("nobody", lambda t, now: None, consistency="local")
 
 
 def test_oversized_command_is_rejected(cluster: Cluster) -> None:
@@ -185,7 +187,7 @@ def test_without_a_quorum_writes_fail_and_local_reads_succeed(tmp_path: Path) ->
         cluster.stop(rest[0])
         cluster.stop(leader)
         last = cluster.nodes[rest[1]]
-        eventually(lambda: not last.mesh.links() and last.status()["leader"] is None)
+        eventually(lambda: not last._mesh.links() and last.status()["leader"] is None)
         begun = time.monotonic()
         with pytest.raises(Unavailable):
             last.propose("counter", "a", deadline=0.5)
@@ -195,7 +197,7 @@ def test_without_a_quorum_writes_fail_and_local_reads_succeed(tmp_path: Path) ->
         with pytest.raises(Unavailable):
             last.query("counter", lambda t, now: None, consistency="linearizable", deadline=0.5)
         assert time.monotonic() - begun < PATIENCE_SECONDS
-        assert last.query("counter", lambda t, now: t.get("totals", b"a")) == b"1"
+        assert last.query("counter", lambda t, now: t.get("totals", b"a"), consistency="local") == b"1"
         cluster.stop(rest[1])
         with pytest.raises(Unavailable, match="no leader within"):
             cluster.start(rest[1], ready_seconds=1.0)
@@ -272,8 +274,8 @@ def test_address_in_use_error_includes_the_port(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)
     with Node.open(path) as node:
         other = tmp_path / "other"
-        raftcluster.init(other, cluster="two", node="mx0", listen=node.mesh.address, lab=True)
-        with pytest.raises(AddressInUse, match=str(node.mesh.address[1])):
+        raftcluster.init(other, cluster="two", node="mx0", listen=node._mesh.address)
+        with pytest.raises(AddressInUse, match=str(node._mesh.address[1])):
             Node.open(other)
         with pytest.raises(Refusal, match="process"):
             Node.open(path)

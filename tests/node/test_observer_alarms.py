@@ -79,7 +79,7 @@ def test_warning_about_stopped_observers_survives_a_voter_restart(simulation: Ob
 
 
 def test_critical_observer_alarm_is_only_a_warning_on_voters(simulation: ObserverAlarmSimulation) -> None:
-    simulation.faults = {name: {"troubles": {"storage": "full"}} for name in OBSERVERS}
+    simulation.faults = {name: {"alarms": {"storage": "full"}} for name in OBSERVERS}
     assert simulation.run(8) == ["+observers-storage"]
     assert simulation.shown("mx1") == ["warning observers-storage"]
     assert simulation.shown("app3") == ["critical storage app3", "warning observers-storage"]

@@ -24,7 +24,9 @@ def test_leadership_moves_to_the_preferred_host(tmp_path: Path, monkeypatch: pyt
 
         def is_held(seconds_later: float = 0) -> bool:
             later_ms = int(1000 * seconds_later)
-            wishes = node.query("cluster", lambda tables, time: read_wishes(tables, time + later_ms))
+            wishes = node.query(
+                "cluster", lambda tables, time: read_wishes(tables, time + later_ms), consistency="local"
+            )
             return wishes.is_held
 
         assert node.members.prefer([]) == []
@@ -45,7 +47,7 @@ def test_leadership_moves_to_the_preferred_host(tmp_path: Path, monkeypatch: pyt
         assert not is_held()
         eventually(lambda: node.status()["leader"] == preferred.id, SECONDS)
 
-        eventually(lambda: node.mesh.links()[other.id].distance, SECONDS, "the kernel tells the distance")
+        eventually(lambda: node._mesh.links()[other.id].distance, SECONDS, "the kernel tells the distance")
         node.verify().check()
         assert node.members.prefer([]) == []
         assert node.members.preferred() == []

@@ -116,11 +116,3 @@ def test_node_is_unhealthy_while_the_alarm_monitor_hangs(tmp_path, monkeypatch):
         finally:
             thawed.set()
         eventually(lambda: is_fit(node))
-
-
-def test_health_check_accepts_status_from_an_older_release(tmp_path):
-    with Cluster(tmp_path, 1) as cluster:
-        status = cluster.nodes[0].status()
-    del status["state_age"], status["alarms_age"]
-    assert NodeHealth.from_status(status).level == "ok"
-    assert NodeHealth.from_status(status | {"members": []}).level == "warning"

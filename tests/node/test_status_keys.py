@@ -58,5 +58,5 @@ def test_code_reads_only_declared_status_keys() -> None:
     package = Path(raftcluster.__file__).parent
     source = "".join(file.read_text() for part in ("cli", "node", "server") for file in (package / part).rglob("*.py"))
     asked = {a or b for a, b in re.findall(r'(?:status|status\(\)|before)\.get\("(\w+)"|"(\w+)" in status\b', source)}
-    assert "cluster_alarms" in asked
+    assert "certificate_days" in asked
     assert asked <= keys(NodeStatus)

@@ -73,9 +73,11 @@ def test_batch_results_are_the_same_on_real_and_in_memory_nodes(node: Node) -> N
 
 def test_large_batch_is_split_and_applied_in_order(node: Node) -> None:
     count = 2 * limits.OPERATION_COMMANDS + 2
-    ids = [number.to_bytes(16) if number % 3 else None for number in range(count)]
+    ids = [number.to_bytes(16) for number in range(count)]
     assert outcomes(submit_batch(node, ["x"] * count, ids)) == list(range(1, count + 1))
     assert operation_sizes(node) == [limits.OPERATION_COMMANDS, limits.OPERATION_COMMANDS, 2]
+    mixed = [(count + number).to_bytes(16) if number % 3 else None for number in range(count)]
+    assert outcomes(submit_batch(node, ["x"] * count, mixed)) == list(range(count + 1, 2 * count + 1))
 
 
 @pytest.mark.parametrize(("is_enabled", "sizes"), [(True, [3]), (False, [1, 1, 1])])
@@ -118,7 +120,7 @@ def test_late_retry_of_a_timed_out_batch_is_not_applied_twice(node: Node) -> Non
     set_health(node, "ok")
     for _ in range(10):
         node.propose("counter", "y")
-    assert outcomes(submit_batch(node, ["x"] * 3, [A, C, B])) == [OutcomeUnknown, 3, OutcomeUnknown]
+    assert outcomes(submit_batch(node, ["x"] * 3, [A, C, B])) == [1, 3, 2]
 
 
 def test_batch_that_races_with_close_fails_with_unavailable(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

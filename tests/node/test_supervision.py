@@ -90,7 +90,7 @@ def open_with_all_parts(folder: Path, ports: list[int], running: ExitStack) -> r
     node.on_leader(lambda leader: None)
     node.config.apply("test/", lambda values: None)
     node.config.local.set("local/maillog/export", f"tcp://127.0.0.1:{ports[3]}")
-    with node.supervision.adopting():  # A dedicated `Service` would also change this process's malloc.
+    with node._supervision.adopting():  # A dedicated `Service` would also change this process's malloc.
         running.callback(malloc.Trimmer().close)
     return node
 
@@ -106,7 +106,7 @@ def test_background_threads_recover_from_exceptions(
 
     def construct_broken(part: Background, name: str, **options: Any) -> None:
         construct(part, name, **{**options, "is_needed": True, "first_pause": 0.0})
-        if supervision.Supervision.current() is not other.supervision:
+        if supervision.Supervision.current() is not other._supervision:
             defects.setitem(vars(part), "_step", fail)
             parts.append(part)
 
@@ -115,7 +115,7 @@ def test_background_threads_recover_from_exceptions(
         other = running.enter_context(raftcluster.Node.open(tmp_path / "mx1", nameservers="none"))
         token = str(other.members.invite("mx2"))
         join_with_retries(
-            tmp_path / "mx2", address=other.mesh.address, token=token, node="mx2", listen=("127.0.0.1", ports[1])
+            tmp_path / "mx2", address=other._mesh.address, token=token, node="mx2", listen=("127.0.0.1", ports[1])
         )
         with monkeypatch.context() as defects:
             defects.setattr(Background, "__init__", construct_broken)
@@ -131,7 +131,7 @@ def test_background_threads_recover_from_exceptions(
             assert "secret" not in alarm(node, "mx2")
             assert "background" not in other.status()["alarms"]
         for part in parts:
-            eventually(lambda part=part: not part._supervised.trouble, what=f"the recovery of {part._supervised.name}")
+            eventually(lambda part=part: not part._supervised.problem, what=f"the recovery of {part._supervised.name}")
         eventually(lambda: not alarm(node, "mx2"))
         eventually(lambda: len(node.status()["voters"]) == 2)
 

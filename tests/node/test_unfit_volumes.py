@@ -1,10 +1,12 @@
-"""A service warns if its volume cannot keep data, by the same rule as the preflight checks, and runs anyway."""
+"""On a volume that cannot keep data, a new node is refused and a member raises an alarm, unless it is temporary."""
 
 from __future__ import annotations
 
 import secrets
 import subprocess
+import tempfile
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -12,12 +14,9 @@ import raftcluster
 from raftcluster.hosts.remote.facts import query
 from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.system.volumes import filesystem_of, unfit_storage
-from raftcluster.testing import Cluster
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
-
-WARNING = "can lose changes that it has acknowledged"
 
 
 @pytest.fixture
@@ -75,34 +74,55 @@ def test_node_and_preflight_see_the_topmost_mount_through_a_link(tmp_path, mount
         assert unfit_storage(facts.filesystem, facts.mount_options) == found
 
 
-@pytest.mark.root
-@pytest.mark.parametrize(("kind", "warnings"), [("tmpfs", 1), ("volatile", 1), ("overlay", 0)])
-def test_node_from_a_roster_warns_at_each_start_and_raises_no_alarm(tmp_path, mount, caplog, kind, warnings):
-    directory = mount(kind) / "mx1"
-    secret = tmp_path / "secret"
-    secret.write_text(secrets.token_hex(32))
-    secret.chmod(0o600)
-    roster = raftcluster.Roster.read(name="mail", peers=f"mx1=127.0.0.1:{free_ports(1)[0]}", secret_file=secret)
-    for start in (1, 2):
-        with raftcluster.Service(directory, roster=roster, policy=None, nameservers="none") as service:
-            eventually(lambda: service.node.status()["leader"] and not service.node.status()["alarms"])
-        assert caplog.text.count(WARNING) == start * warnings
-    assert (f"{directory} is on " in caplog.text) == bool(warnings)
+@pytest.fixture
+def in_memory(monkeypatch):
+    """A folder on tmpfs that is not in the temporary folder."""
+    monkeypatch.delenv("TMPDIR", raising=False)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
+        yield Path(folder)
 
 
-@pytest.mark.root
-def test_node_without_a_service_does_not_warn(mount, caplog):
-    directory = mount("tmpfs") / "mx1"
-    listen = f"127.0.0.1:{free_ports(1)[0]}"
-    raftcluster.init(directory, cluster="trial", node="mx1", listen=listen, mail=False, firewall=False)
-    with raftcluster.Node.open(directory):
-        assert WARNING not in caplog.text
+def alarms_at_start(directory):
+    with raftcluster.Node.open(directory, nameservers="none", ready_seconds=60) as node:
+        return node.status()["alarms"]
 
 
-@pytest.mark.root
-def test_test_cluster_does_not_warn(mount, caplog, monkeypatch):
-    folder = mount("tmpfs")
-    monkeypatch.setattr("tempfile.tempdir", str(folder))
-    with Cluster(1) as cluster:
-        assert cluster[0].directory.path.is_relative_to(folder)
-    assert WARNING not in caplog.text
+@pytest.mark.slow
+def test_member_starts_and_raises_an_alarm_unless_its_directory_is_temporary(in_memory, monkeypatch):
+    raftcluster.init(in_memory / "mx1", cluster="trial", node="mx1", listen=f"127.0.0.1:{free_ports(1)[0]}", mail=False)
+    assert "can lose changes that it has acknowledged" in alarms_at_start(in_memory / "mx1")["volume"]
+    monkeypatch.setenv("TMPDIR", str(in_memory))
+    assert "volume" not in alarms_at_start(in_memory / "mx1")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["init", "join", "request", "restore", "roster"])
+def test_new_node_for_other_hosts_is_refused_before_anything_is_written(in_memory, tmp_path, way):
+    directory = in_memory / "above" / "mx1"
+    (port,) = free_ports(1)
+    place = {"node": "mx1", "listen": ("0.0.0.0", port), "firewall": False}
+
+    def restore():
+        raftcluster.init(tmp_path / "old", cluster="mail", node="mx1", listen=("127.0.0.1", port), mail=False)
+        with raftcluster.Node.open(tmp_path / "old", ready_seconds=60) as node:
+            node.backup(tmp_path / "backup")
+        raftcluster.restore(directory, tmp_path / "backup", **place)
+
+    roster = raftcluster.Roster("mail", {"mx1": ("127.0.0.1", port)}, secrets.token_bytes(32), **place)
+    ways = {
+        "init": lambda: raftcluster.init(directory, cluster="mail", **place),
+        "join": lambda: raftcluster.join(directory, address=("127.0.0.1", port), token="unused", **place),
+        "request": lambda: raftcluster.request_certificate(directory, tmp_path / "request", **place),
+        "restore": restore,
+        "roster": lambda: raftcluster.Service(directory, roster=roster).form(),
+    }
+    with pytest.raises(raftcluster.StorageRefusal, match="does not survive a reboot"):
+        ways[way]()
+    assert not list(in_memory.iterdir())
+
+
+@pytest.mark.slow
+def test_new_node_for_other_hosts_is_created_in_the_temporary_folder(in_memory, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(in_memory))
+    raftcluster.init(in_memory / "mx1", cluster="mail", node="mx1", listen="192.0.2.1:9777", firewall=False)
+    assert raftcluster.existing_node(in_memory / "mx1")["node"] == "mx1"

@@ -41,7 +41,7 @@ def endless_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", FOREVER)
     monkeypatch.setattr(uploads, "PEERS_SECONDS", FOREVER)
     monkeypatch.setattr(lists_api, "PEERS_SECONDS", FOREVER)
-    monkeypatch.setitem(lists_api.GreylistLists.put_part.__kwdefaults__, "deadline", FOREVER)
+    monkeypatch.setitem(lists_api.ListUploads.put_part.__kwdefaults__, "deadline", FOREVER)
 
 
 @pytest.fixture(autouse=True)
@@ -72,13 +72,13 @@ def frozen(node: Node) -> Iterator[None]:
 
 def alter_links(monkeypatch: pytest.MonkeyPatch, node: Node, *members: Node, **fields: object) -> None:
     """Let `node` see these fields in its links to the `members`."""
-    links = node.mesh.links
+    links = node._mesh.links
     ids = {each.id for each in members}
 
     def altered():
         return {peer: replace(link, **fields) if peer in ids else link for peer, link in links().items()}
 
-    monkeypatch.setattr(node.mesh, "links", altered)
+    monkeypatch.setattr(node._mesh, "links", altered)
 
 
 def add_latency(monkeypatch: pytest.MonkeyPatch, node: Node, *far: Node) -> None:
@@ -161,7 +161,7 @@ def test_leader_waits_for_a_slow_but_responsive_voter(cluster: Cluster, monkeypa
     """The pings to the follower are held up, as on a full line, while its acknowledgements keep arriving."""
     leader, follower = leader_and_follower(cluster)
     add_latency(monkeypatch, leader, follower)
-    link = leader.mesh._links[follower.id]
+    link = leader._mesh._links[follower.id]
     probes: list[float] = []
     with ThreadPoolExecutor(1) as pool, monkeypatch.context() as full_line:
         full_line.setattr(link, "probe", lambda since: probes.append(since))

@@ -30,7 +30,7 @@ def host() -> LocalHost:
 def api(host: LocalHost) -> Iterator[Notifications]:
     api = Notifications(host)
     yield api
-    api.close()
+    api._close()
 
 
 def test_published_notification_is_listed_until_acknowledged_or_expired(api: Notifications, host: LocalHost) -> None:
@@ -82,7 +82,7 @@ def test_a_subscription_pauses_without_a_quorum(api: Notifications, host: LocalH
     eventually(lambda: host.query("notifications", lambda t, _: read_cursor(t, "pager")) == 3, what="all is handled")
     api.publish("info", "3")
     eventually(lambda: got == ["1", "2", "3"], what="it is woken")
-    api.close()
+    api._close()
     thread.join(60)
     assert not thread.is_alive()
 
@@ -258,6 +258,6 @@ def test_subscription_on_a_lagging_node_waits_for_a_quorum(api: Notifications, h
     host.entry("notifications", [["publish", "info", str(n), "", None, 60_000, "mx1"] for n in range(4)])
     host.failure = None
     eventually(lambda: got == ["2", "3"], what="what comes after the position")
-    api.close()
+    api._close()
     thread.join(60)
     assert not thread.is_alive()

@@ -18,14 +18,14 @@ class ObjectHost(LocalHost):
         machines = [kind() for kind in kinds]
         super().__init__(machines)
         schemas, members = {each.name: each.schema for each in machines}, ({self.id: "mx1"}, 1)
-        self.objects = Objects(self, self, machines, lambda: schemas, lambda consistency: members, lambda: True)
-        self.objects.announce()
+        self._objects = Objects(self, self, machines, lambda: schemas, lambda consistency: members, lambda: True)
+        self._objects.announce()
 
     def advance(self, seconds: float) -> None:
         self.now += round(seconds * 1000)
 
     def sweep(self) -> None:
-        self.objects._sweep_all()
+        self._objects._sweep_all()
 
     def stored(self, machine: str, table: str) -> Any:
         return self.query(machine, lambda tables, _: tables.scan(table, limit=10**6))
@@ -73,3 +73,15 @@ def handle(kind: Any) -> tuple[Any, ObjectHost]:
     """A handle of the class, and its host."""
     host = ObjectHost(kind)
     return kind(host), host
+
+
+def reopened(host: ObjectHost, *kinds: Any) -> ObjectHost:
+    """Return a host that has the tables of `host`, and opens them with these classes as a node does."""
+    later = ObjectHost(kinds[0])
+    later.tables = host.tables
+    machines = [kind() for kind in kinds]
+    schemas = {machines[0].name: machines[0].schema}
+    later._objects = Objects(later, later, machines, lambda: schemas, lambda _: ({later.id: "mx1"}, 1), lambda: True)
+    later._objects.check(later.tables.__getitem__)
+    later._objects.announce()
+    return later

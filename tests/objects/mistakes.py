@@ -6,7 +6,7 @@ Each mistake has a comment that ignores it, and a comment that ignores nothing i
 from dataclasses import dataclass
 from typing import Any, assert_type
 
-from raftcluster import Client, Mail, Node, Rejected, Worker, types
+from raftcluster import Client, Mail, Node, RaftclusterError, Worker, types
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 
@@ -65,9 +65,10 @@ async def batches(limits: Limits) -> None:
     batch.add("anna", count=1)
     batch.add("anna", "one")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     batch.add("anna")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
-    assert_type(batch.call(), list[int | Rejected])
-    assert_type(await batch.acall(), list[int | Rejected])
-    print(batch.call()[0] + 1)  # type: ignore[operator]  # pyright: ignore[reportOperatorIssue]
+    assert_type(batch.call(), list[int])
+    assert_type(await batch.acall(), list[int])
+    assert_type(batch.outcomes, list[int | RaftclusterError])
+    print(batch.outcomes[0] + 1)  # type: ignore[operator]  # pyright: ignore[reportOperatorIssue]
 
 
 def tables(limits: Limits) -> None:

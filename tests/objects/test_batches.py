@@ -9,8 +9,9 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftcluster import Migration, OutcomeUnknown, Rejected, Unavailable, once
+from raftcluster import Incomplete, Migration, OutcomeUnknown, Rejected, Unavailable, once
 from raftcluster.codec import pack
+from raftcluster.errors import TryAgain
 from raftcluster.internal import limits
 from raftcluster.objects import (
     Counter,
@@ -24,10 +25,9 @@ from raftcluster.objects import (
     command,
     read,
 )
-from raftcluster.objects.batch_command import COMMAND_CALLS, FEATURE, batch_command
+from raftcluster.objects.batch_command import COMMAND_CALLS, batch_command
 from raftcluster.testing import Cluster, ReplicasDiffer
 from tests.objects.hosts import handle
-from tests.support.features import older_version
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -93,10 +93,24 @@ def one_by_one(method, calls):
     return outcomes
 
 
+def outcomes_of_failing(batch, send=lambda batch: batch.call()):
+    """Send a batch of which a call fails, and return its outcomes."""
+    with pytest.raises(Incomplete):
+        send(batch)
+    return batch.outcomes
+
+
 def submitted(batch):
     box = SimpleQueue()
     batch.submit(lambda outcomes, error: box.put(error or outcomes))
     return box.get(timeout=PATIENT)
+
+
+def submit_and_raise(batch):
+    raise submitted(batch)
+
+
+WAYS_TO_FAIL = (lambda batch: batch.call(), lambda batch: asyncio.run(batch.acall()), submit_and_raise)
 
 
 def fail_at(host, monkeypatch, number, error, *, is_applied):
@@ -125,11 +139,25 @@ def test_batched_and_individual_calls_produce_the_same_results_and_rows():
     other, other_host = handle(Bank)
     for each in (bank, other):
         each.balances.watch()
-    outcomes = batch_of(bank.book, calls).call()
+    outcomes = outcomes_of_failing(batch_of(bank.book, calls))
     assert list(map(comparable, outcomes)) == list(map(comparable, one_by_one(other.book, calls)))
     assert {type(each) for each in outcomes} == {int, Overdrawn}
     assert host.tables["bank"].image() == other_host.tables["bank"].image()
     assert host.proposals < 12
+
+
+@pytest.mark.parametrize("send", WAYS_TO_FAIL)
+def test_batch_with_a_failed_call_is_incomplete_however_often_it_is_sent(send):
+    bank, _ = handle(Bank)
+    batch = batch_of(bank.book, [("anna", 1), ("ben", -1), ("anna", 2)])
+    for _ in range(2):
+        with pytest.raises(
+            Incomplete, match=r"1 of 3 calls of bank\.book failed, the first with: ben lacks 1"
+        ) as caught:
+            send(batch)
+        assert not isinstance(caught.value, Rejected | Unavailable), "two calls were applied"
+        assert [type(each) for each in batch.outcomes] == [int, Overdrawn, int]
+        assert bank.total() == 3
 
 
 def test_calls_in_a_batch_can_use_different_parameters():
@@ -181,7 +209,7 @@ def test_exceeding_a_queue_or_rate_limit_does_not_fail_the_whole_batch():
     class Rates(RateLimit, name="rates"): ...
 
     jobs, _ = handle(Jobs)
-    first, second, third = batch_of(jobs.put, [(item, 0, 2) for item in "abc"]).call()
+    first, second, third = outcomes_of_failing(batch_of(jobs.put, [(item, 0, 2) for item in "abc"]))
     assert isinstance(third, QueueFull)
     taken = batch_of(jobs.take, [()] * 3).call()
     assert [each and (each.id, each.item) for each in taken] == [(first, "a"), (second, "b"), None]
@@ -189,7 +217,8 @@ def test_exceeding_a_queue_or_rate_limit_does_not_fail_the_whole_batch():
     batch = rates.take.batch()
     for count in (3, 3, 2):
         batch.add("anna", count, limit=5, seconds=60)
-    assert [type(each) if isinstance(each, Rejected) else each for each in batch.call()] == [2, RateExceeded, 0]
+    outcomes = outcomes_of_failing(batch)
+    assert [type(each) if isinstance(each, Rejected) else each for each in outcomes] == [2, RateExceeded, 0]
 
 
 def test_empty_batch_succeeds_without_a_cluster():
@@ -255,7 +284,7 @@ def test_retrying_a_partly_applied_batch_applies_each_call_once(monkeypatch):
         assert "of 1400 calls of bank.book are known to be done" in str(submitted(batch_of(bank.book, calls)))
     for _ in range(2):
         with once(request):
-            outcomes = batch_of(bank.book, calls).call()
+            outcomes = outcomes_of_failing(batch_of(bank.book, calls))
             assert bank.book("ben") == 1
         assert {type(each) for each in outcomes[:700]} == {Overdrawn}
         assert outcomes[700:] == list(range(1, 701))
@@ -285,16 +314,15 @@ def test_batch_stops_at_the_first_malformed_entry(group):
 def test_batch_can_be_sent_synchronously_or_asynchronously():
     with Cluster(3, Bank) as cluster:
         follower = (cluster.leader() + 1) % 3
-        ways = (lambda batch: batch.call(), lambda batch: asyncio.run(batch.acall()), submitted)
         with Bank(cluster[0], deadline=PATIENT).balances.watch(prefix="watched") as changes:
             assert batch_of(Bank(cluster.worker(0), deadline=PATIENT).book, [("watched", 2)]).call() == [2]
-            batch_of(Bank(cluster[1], deadline=PATIENT).book, [("watched", -3), ("watched", 3)]).call()
+            outcomes_of_failing(batch_of(Bank(cluster[1], deadline=PATIENT).book, [("watched", -3), ("watched", 3)]))
             assert [next(changes).value, next(changes).value] == [2, 5]
         for number, host in enumerate((cluster[follower], cluster.worker(follower))):
-            for way, send in enumerate(ways):
+            for way, send in enumerate(WAYS_TO_FAIL):
                 account = f"account{number}{way}"
                 calls = [(account, -1), *[(account, 1)] * COMMAND_CALLS]
-                refused, *balances = send(batch_of(Bank(host, deadline=PATIENT).book, calls))
+                refused, *balances = outcomes_of_failing(batch_of(Bank(host, deadline=PATIENT).book, calls), send)
                 assert comparable(refused) == comparable(
                     Overdrawn(f"{account} lacks 1", subject=account, remedy="pay in")
                 )
@@ -346,42 +374,14 @@ def test_batched_calls_return_the_same_errors_as_individual_calls():
             bank = Bank(host, deadline=PATIENT)
             before = bank.total()
             request = os.urandom(16)
-            expected = one_by_one(bank.echo, calls)
+            with once(os.urandom(16)):
+                expected = one_by_one(bank.echo, calls)
             assert sum(isinstance(each, Rejected) for each in expected) == 5
             for _ in range(2):
                 with once(request):
-                    outcomes = batch_of(bank.echo, calls).call()
+                    outcomes = outcomes_of_failing(batch_of(bank.echo, calls))
                 assert list(map(comparable, outcomes)) == list(map(comparable, expected))
             assert bank.total() == before + 2 * (len(calls) - 5)
-
-
-@pytest.mark.nightly
-@pytest.mark.slow
-def test_batches_are_not_applied_until_all_members_support_batching():
-    with older_version(FEATURE):
-        cluster = Cluster(3, Visits)
-    with cluster:
-        for number in (0, 1):
-            cluster.stop(number)
-            cluster.start(number)
-        visits = Visits(cluster[0], deadline=PATIENT)
-        assert visits.add() == 1
-        waiting = SimpleQueue()
-        batch_of(visits.add, [(10,)]).submit(lambda outcomes, error: waiting.put(error or outcomes))
-        assert visits.add() == 2  # Single calls do not wait behind the batch.
-
-        def refusal():
-            error = submitted(batch_of(Visits(cluster.worker(1), deadline=0.5).add, [(100,)]))
-            return isinstance(error, Rejected) and error.code == "feature-missing" and error.subject
-
-        eventually(lambda: refusal() == cluster[2].name)
-        # A worker beside a node of release 0.2 gets its batch into the log, where all nodes must answer as that one.
-        cluster[0]._runtime.submit_many("visits", [batch_command("add", [{}])], lambda _, errors: waiting.put(errors))
-        assert str(waiting.get(timeout=PATIENT)[0]) == "malformed command (call the commands at a handle)"
-        cluster.stop(2)
-        cluster.start(2)
-        assert waiting.get(timeout=PATIENT) == [12]
-        assert visits.get() == 12
 
 
 @dataclass
@@ -412,12 +412,12 @@ def test_batched_call_that_would_lose_data_is_rejected_during_a_migration():
         cluster.stop(0)
         cluster.start(0, Migration(old=Users(), new=Users2()))
         users = Users2(cluster[0], deadline=PATIENT)
-        first, refused, last = batch_of(users.set, calls).call()
+        first, refused, last = outcomes_of_failing(batch_of(users.set, calls))
         assert (first, refused.code, last) == (None, "not-enabled", None)
         assert "blocked would be dropped" in refused.message
         assert list(users) == ["a", "c"]
         blocking = batch_of(users.block, [("a",)])
-        with pytest.raises(Rejected, match=r"users\.block is not enabled"):
+        with pytest.raises(TryAgain, match=r"users\.block is not enabled"):
             blocking.call()
         for number in (1, 2):
             cluster.stop(number)

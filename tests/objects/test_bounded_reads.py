@@ -128,7 +128,7 @@ def test_long_read_survives_the_installation_of_a_snapshot(host, monkeypatch):
 
 def test_long_read_ends_when_the_node_closes(host, monkeypatch):
     host.advance(10)
-    before_pinned_read(monkeypatch, host.objects.close)
+    before_pinned_read(monkeypatch, host._objects.close)
     with pytest.raises(Unavailable, match="closed"):
         len(host.handle)
 
@@ -154,7 +154,7 @@ def test_long_reads_run_outside_the_tick_thread(monkeypatch):
         assert asyncio.run(jobs.count_ready.acall()) == 2 * TICK_ROWS
         assert Jobs(cluster.worker(0)).count_ready() == 2 * TICK_ROWS
         assert len(threads) == 3
-        assert cluster[0].query("jobs", lambda *_: threading.get_ident()) not in threads
+        assert cluster[0].query("jobs", lambda *_: threading.get_ident(), consistency="local") not in threads
 
 
 @pytest.mark.parametrize("is_in_runs", [False, True])

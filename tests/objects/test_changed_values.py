@@ -1,7 +1,9 @@
-"""Values that do not round-trip exactly, and the workarounds from the guide's section "Tables"."""
+"""Values that would not come back as they were stored."""
 
+import math
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -25,21 +27,89 @@ def test_stored_datetime_keeps_its_instant_and_offset_but_not_its_zone():
     assert read.astimezone(ZoneInfo(zone)) + day == noon + day
 
 
-def test_post_init_runs_on_every_decode():
-    @dataclass
-    class Price:
-        cents: int
-        currency: str
+@dataclass
+class Multiplied:
+    cents: int
 
-        def __post_init__(self):
-            self.cents *= 100
-            self.currency = self.currency.upper()
+    def __post_init__(self):
+        self.cents *= 100
 
-    class Prices(Dict[str, Price], name="prices"): ...
+
+@dataclass
+class OwnInit:
+    cents: int
+
+    def __init__(self, cents):
+        self.cents = cents * 100
+
+
+@dataclass
+class OwnSetter:
+    cents: int
+
+    def __setattr__(self, name, value):
+        super().__setattr__(name, value * 100)
+
+
+class Cents(NamedTuple):
+    cents: int
+
+
+class OwnNew(Cents):
+    def __new__(cls, cents):
+        return super().__new__(cls, cents * 100)
+
+
+@pytest.mark.parametrize("kind", [Multiplied, OwnInit, OwnSetter, OwnNew])
+def test_value_that_would_come_back_changed_is_refused(kind):
+    class Prices(Dict[str, dict[str, list[kind | None]]], name="prices"):
+        @command
+        def make(self) -> None:
+            self.table["k"] = {"nested": [kind(1)]}
+
+        @command
+        def compare(self, price: kind) -> int:
+            return price.cents
 
     prices, _ = handle(Prices)
-    prices["k"] = Price(1, "eur")
-    assert vars(prices["k"]) == {"cents": 1_000_000, "currency": "EUR"}
+    for call in (lambda: prices.set("k", {"nested": [kind(1)]}), prices.make, lambda: prices.compare(kind(1))):
+        with pytest.raises(Rejected, match=f"read back changed, because creating {kind.__name__} changes a field"):
+            call()
+    assert len(prices) == 0
+
+
+@dataclass(eq=False)
+class Contact:
+    email: str
+    score: float
+
+    def __post_init__(self):
+        if "@" not in self.email:
+            raise ValueError("no address")
+        self.email = self.email.lower()
+
+
+class Contacts(Dict[str, Contact], name="contacts"):
+    @command
+    def move(self, name: str, email: str) -> None:
+        contact = self[name]
+        contact.email = email
+        self[name] = contact
+
+
+def test_class_that_checks_and_normalizes_its_fields_is_stored():
+    contacts, _ = handle(Contacts)
+    contacts["anna"] = Contact("Anna@example.org", math.nan)
+    contacts.move("anna", "anna@example.net")
+    assert contacts["anna"].email == "anna@example.net"
+
+
+def test_value_that_its_class_would_refuse_on_reading_is_not_stored():
+    contacts, _ = handle(Contacts)
+    contacts["anna"] = Contact("anna@example.org", 1.0)
+    with pytest.raises(Rejected, match="could not be read back, because creating Contact raises ValueError"):
+        contacts.move("anna", "nowhere")
+    assert contacts["anna"].email == "anna@example.org"
 
 
 @pytest.mark.usefixtures("real_nodes")

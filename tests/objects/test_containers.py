@@ -102,7 +102,7 @@ def test_set_can_be_modified_through_async_methods():
 
 
 class OwnNames(Generic[T]):
-    """A program for release 0.2 has given these names to a command, a table and a plain method."""
+    """A command, a table and a plain method with the names of methods of `Set`."""
 
     update = Table(int)
 
@@ -118,19 +118,15 @@ class OwnNames(Generic[T]):
 class MixinFirst(OwnNames[bytes], Set[str], name="own"): ...
 
 
-class MixinLast(Set[str], OwnNames[bytes], name="own"): ...
-
-
-@pytest.mark.parametrize("kind", [MixinFirst, MixinLast])
-def test_set_subclass_can_override_built_in_methods(kind):
-    own, _ = handle(kind)
+def test_set_subclass_can_override_built_in_methods():
+    own, _ = handle(MixinFirst)
     own.add("a")
     assert own.pop(b"1") == b"1"
     assert asyncio.run(own.apop(b"2")) == b"2"
     assert own.update["pops"] == 2
     assert own.remove() == "own"
     assert list(own) == ["a"]
-    assert kind._definition.signatures["pop"] == "(note: bytes) -> bytes"
+    assert MixinFirst._definition.signatures["pop"] == "(note: bytes) -> bytes"
 
 
 def test_subclass_can_override_a_built_in_command_with_a_read_method():

@@ -6,6 +6,7 @@ from functools import wraps
 
 import pytest
 
+from raftcluster import Rejected
 from raftcluster.objects import Replicated, command, read
 from tests.objects.hosts import handle
 
@@ -26,28 +27,17 @@ def traced_twice(function):
 
 @pytest.mark.parametrize("marker", [command, read])
 @pytest.mark.parametrize("decorator", [traced, traced_without_wraps, traced_twice])
-def test_wrong_decorator_order_is_reported(decorator, marker, caplog):
-    advice = rf"Mine\.hidden is not a {marker.__name__}.*below @{marker.__name__}"
+@pytest.mark.parametrize("is_in_mixin", [False, True], ids=["in the class", "in a mixin"])
+def test_class_with_a_wrong_decorator_order_is_refused(decorator, marker, is_in_mixin):
+    def hidden(self) -> None: ...
 
-    class Mine(Replicated, name="mine"):
-        @decorator
-        @marker
-        def hidden(self) -> None: ...
-
-        @command
-        def other(self) -> int:
-            return 1
-
-    class Derived(Mine, name="derived"): ...
-
-    assert caplog.text.count(f"{__name__}: Mine.hidden is not a {marker.__name__}") == 1
-    derived, _ = handle(Derived)
-    assert derived.other() == 1
-    with pytest.raises(TypeError, match=advice):
-        derived.hidden()
+    members = {"hidden": decorator(marker(hidden))}
+    mixin = type("Mixin", (), members if is_in_mixin else {})
+    with pytest.raises(Rejected, match=rf"\.hidden is not a {marker.__name__}.*below @{marker.__name__}"):
+        type("Mine", (mixin, Replicated), {} if is_in_mixin else members, name="mine")
 
 
-def test_correct_decorator_order_logs_no_warning(caplog):
+def test_correct_decorator_order_is_accepted():
     class Mine(Replicated, name="mine"):
         @command
         @traced
@@ -65,4 +55,3 @@ def test_correct_decorator_order_logs_no_warning(caplog):
     mine, _ = handle(Mine)
     assert mine.caller() == 4
     assert mine.alias(3) == 6
-    assert "another decorator" not in caplog.text

@@ -139,19 +139,21 @@ def test_error_for_blocking_inside_a_command_is_stable_across_releases(cluster):
 def test_failed_command_reports_the_local_exception_message(cluster):
     request = os.urandom(16)
     for node in cluster:
-        thread = node.query("defects", lambda tables, time: threading.get_ident())
+        thread = node.query("defects", lambda tables, time: threading.get_ident(), consistency="local")
         with once(request), pytest.raises(Rejected, match=f"failed: ValueError: no stock in thread {thread} "):
             Defects(node).fail("no stock")
 
 
 @pytest.mark.parametrize("has_ids", [False, True])
 def test_concurrent_failing_commands_report_their_own_messages(defects, has_ids):
-    async def together():
-        calls = [defects.fail.acall(f"number {number}") for number in range(5)]
-        return await asyncio.gather(*calls, return_exceptions=True)
+    async def fail(number):
+        with once(os.urandom(16)) if has_ids else nullcontext():
+            await defects.fail.acall(f"number {number}")
 
-    with once(os.urandom(16)) if has_ids else nullcontext():
-        errors = asyncio.run(together())
+    async def together():
+        return await asyncio.gather(*map(fail, range(5)), return_exceptions=True)
+
+    errors = asyncio.run(together())
     for number, error in enumerate(errors):
         assert f"ValueError: number {number} in" in str(error)
 

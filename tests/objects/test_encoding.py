@@ -100,7 +100,7 @@ def test_value_round_trips_with_its_type(annotation, value):
     encoding = encoding_of(annotation, Scope())
     back = encoding.decode(unpack(pack(encoding.encode(value))))
     assert back == value
-    assert type(back) is type(value)
+    assert isinstance(back, type(value)) if isinstance(value, set | frozenset) else type(back) is type(value)
     if isinstance(value, list):
         assert list(map(type, back)) == list(map(type, value))
 

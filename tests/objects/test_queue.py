@@ -57,7 +57,7 @@ def test_item_is_dead_lettered_when_its_last_attempt_fails():
     jobs, host = handle(Jobs)
     jobs.schedule("scan", max_attempts=2)
     jobs.take()
-    jobs.fail(1, 1, "first")
+    jobs.fail(1, 1, "first", delay=0)
     jobs.take()
     assert counts(jobs) == {"len": 1, "ready": 0, "dead": 0}
     jobs.fail(1, 2, "second", delay=60)
@@ -72,7 +72,7 @@ def test_item_is_dead_lettered_when_its_last_attempt_times_out():
     jobs, host = handle(Jobs)
     jobs.schedule("scan", max_attempts=2)
     jobs.take()
-    jobs.fail(1, 1, "an earlier reason")
+    jobs.fail(1, 1, "an earlier reason", delay=0)
     jobs.take(lifetime=10)
     assert jobs.postpone(1, 2, 20)
     host.advance(19.999)
@@ -226,7 +226,7 @@ def test_returning_an_item_to_the_queue_does_not_use_up_an_attempt():
     assert counts(jobs) == {"len": 0, "ready": 0, "dead": 1}
 
 
-NEW_NAMES = (
+METHOD_NAMES = (
     *("schedule", "fail", "retry", "discard", "clear", "aclear", "dead_letters", "adead_letters"),
     *("count_ready", "count_dead", "alen", "give_back"),
 )
@@ -247,14 +247,14 @@ OWN_MEMBERS = {
 """For each kind of member, a function that makes one, and a function that recognises it at a handle."""
 
 
-@pytest.mark.parametrize("is_in_mixin", [False, True], ids=["in the class", "in a later mixin"])
+@pytest.mark.parametrize("is_in_mixin", [False, True], ids=["in the class", "in a mixin"])
 @pytest.mark.parametrize("kind", OWN_MEMBERS)
-def test_new_queue_methods_do_not_shadow_subclass_attributes(kind, is_in_mixin):
+def test_subclass_can_reuse_the_name_of_a_queue_method(kind, is_in_mixin):
     make, is_own = OWN_MEMBERS[kind]
-    members = {name: make() for name in NEW_NAMES}
+    members = {name: make() for name in METHOD_NAMES}
     mixin = type("Mixin", (), members if is_in_mixin else {})
-    jobs, _ = handle(type("Own", (Queue, mixin), {} if is_in_mixin else members, name="own"))
-    assert [name for name in NEW_NAMES if not is_own(getattr(jobs, name))] == []
+    jobs, _ = handle(type("Own", (mixin, Queue), {} if is_in_mixin else members, name="own"))
+    assert [name for name in METHOD_NAMES if not is_own(getattr(jobs, name))] == []
     assert jobs.put("scan", bound=1) == 1
     assert jobs.get(wait=0) == Delivery("scan", 1, 1)
     assert jobs.postpone(1, 1, 0)

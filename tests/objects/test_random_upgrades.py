@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import os
 from collections import Counter
+from contextlib import suppress
 from random import Random
 
 import pytest
 
-from raftcluster import Migration, Rejected
+from raftcluster import Migration, RaftclusterError, Rejected
+from raftcluster.errors import Incomplete, TryAgain
 from raftcluster.objects import Dict, Queue, command
 from raftcluster.testing import Cluster
 from tests.objects.generated_classes import Changing, Sample, changing_type
@@ -62,10 +64,10 @@ def pairs_of(random: Random) -> list[VersionPair]:
     return pairs
 
 
-def refusal_of(call, *arguments) -> Rejected | None:
+def refusal_of(call, *arguments) -> Rejected | TryAgain | None:
     try:
         call(*arguments)
-    except Rejected as error:
+    except (Rejected, TryAgain) as error:
         return error
     return None
 
@@ -117,7 +119,7 @@ def test_acknowledged_writes_survive_random_rolling_upgrades(seed):
             is_migrated = len(upgraded) == len(HOSTS)
             for _ in range(WRITES_PER_STEP * (2 if is_migrated else 1)):
                 cases[write(random, cluster, random.choice(pairs), is_migrated=is_migrated)] += 1
-            with pytest.raises(Rejected, match="is not enabled"):
+            with pytest.raises(TryAgain, match="is not enabled"):
                 random.choice(pairs).newest(cluster[number], deadline=PATIENT).wipe()
 
         for node in cluster:
@@ -192,8 +194,10 @@ class VersionedContainers:
 def pop_in_batch(rows):
     batch = rows.pop.batch()
     batch.add(0)
-    (outcome,) = batch.call()
-    if isinstance(outcome, Rejected):
+    with suppress(Incomplete):
+        batch.call()
+    (outcome,) = batch.outcomes
+    if isinstance(outcome, RaftclusterError):
         raise outcome
     return outcome
 

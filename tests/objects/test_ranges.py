@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster import Rejected
-from raftcluster.objects import Dict, Replicated, Set, Table, command, definition
+from raftcluster.objects import Dict, Replicated, Set, Table, command
 from tests.objects.hosts import handle
 
 
@@ -74,15 +74,6 @@ def test_reverse_scan_paginates_over_large_rows():
     large, _ = handle(Large)
     large.fill(20, 200_000)
     assert list(reversed(large.rows)) == list(range(19, -1, -1))
-
-
-def test_reverse_scan_on_a_release_0_2_node_fails_with_a_version_error(monkeypatch):
-    numbers, _ = handle(Numbers)
-    monkeypatch.delitem(definition._ROW_READS, ".back")
-    with pytest.raises(Rejected, match=r"cannot scan table backward, because it runs release 0\.2"):
-        next(reversed(numbers))
-    with pytest.raises(Rejected, match=r"cannot scan table backward, because it runs release 0\.2"):
-        asyncio.run(collect(numbers.akeys(reverse=True)))
 
 
 def test_prefix_watch_yields_matching_writes_deletions_and_expirations():

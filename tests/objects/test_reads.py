@@ -164,8 +164,8 @@ def test_bounded_staleness_read_rejects_stale_state(cluster):
     cluster.partition([follower])
     try:
         eventually(lambda: node._runtime.call(lambda replica: replica.queries.staleness()) > 0.05)
-        eventually(lambda: node.objects._try_get("pair", b"rows\0sfirst", None))
-        assert node.objects._try_get("pair", b"rows\0sfirst", 0.05) is None
+        eventually(lambda: node._objects._try_get("pair", b"rows\0sfirst", None))
+        assert node._objects._try_get("pair", b"rows\0sfirst", 0.05) is None
         with pytest.raises(Unavailable, match="older than"):
             Pair(node, consistency=0.05, deadline=2.0).rows.get("first")
     finally:
@@ -184,7 +184,7 @@ def test_interrupted_read_does_not_block_the_node(cluster):
 def test_query_cannot_read_from_another_node(cluster):
     other = local(cluster[1])
     with pytest.raises(Rejected, match="must not wait"):
-        cluster[0].query("pair", lambda tables, time: other.rows.get("first"))
+        cluster[0].query("pair", lambda tables, time: other.rows.get("first"), consistency="local")
 
 
 def test_async_read_yields_to_the_event_loop(cluster):

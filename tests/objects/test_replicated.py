@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster import Rejected, StateMachine, Unavailable, once
+from raftcluster.errors import TryAgain
 from raftcluster.internal import limits
 from raftcluster.objects import Change, FellBehind, NoSuchKey, Replicated, Table, command, read
 from raftcluster.objects import rows as objects_rows
@@ -201,7 +202,7 @@ def test_wrong_arguments_raise_type_error(call):
 
 @pytest.mark.parametrize("command", [None, [], ["add", []], ["add", {"account": 1}], ["total", {}], [".announce", 1]])
 def test_malformed_command_is_rejected(command):
-    with pytest.raises(Rejected):
+    with pytest.raises((Rejected, TryAgain)):  # Other arguments look like a call from another version.
         ObjectHost(Bank).propose("bank", command)
 
 
@@ -281,7 +282,7 @@ def test_iteration_returns_all_keys_in_a_prefix_or_range():
 def test_page_of_large_rows_fits_in_one_frame():
     rows, host = handle(Rows)
     rows.put(list(range(40)), size=limits.OBJECT_ROW_BYTES - 5)
-    page, _ = host.objects.read("rows", 1, [".page", [b"rows\0", b"rows\1", 1000]])
+    page, _ = host._objects.read("rows", 1, [".page", [b"rows\0", b"rows\1", 1000]])
     assert sum(len(row) for _, row in page) < limits.WORKER_FRAME_BYTES
     assert list(rows.rows) == list(range(40))
     with pytest.raises(Rejected, match="several rows"):

@@ -12,11 +12,10 @@ import pytest
 
 from raftcluster import Migration, Rejected
 from raftcluster.objects import Dict, Queue, Replicated, Set, StoredAs, Table, command
-from raftcluster.objects.api import Objects
 from raftcluster.objects.encoding import Scope, encoding_of
 from raftcluster.objects.succession import check_lossless
 from raftcluster.testing import Cluster
-from tests.objects.hosts import ObjectHost
+from tests.objects.hosts import ObjectHost, reopened
 from tests.support.helpers import eventually
 
 PATIENT = 30.0
@@ -63,18 +62,6 @@ def version(number, value, *, key=str, upgrade=None, **words):
 
 def migrate(old, new):
     check_lossless(old._definition, new._definition)
-
-
-def reopened(host, *kinds):
-    """Return a host that has the tables of `host`, and opens them with these classes as a node does."""
-    later = ObjectHost(kinds[0])
-    later.tables = host.tables
-    machines = [kind() for kind in kinds]
-    schemas = {machines[0].name: machines[0].schema}
-    later.objects = Objects(later, later, machines, lambda: schemas, lambda _: ({later.id: "mx1"}, 1), lambda: True)
-    later.objects.check(later.tables.__getitem__)
-    later.objects.announce()
-    return later
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,9 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftcluster import Migration, Rejected, Unavailable, once
+from raftcluster import Migration, Unavailable, once
+from raftcluster.errors import TryAgain
+from raftcluster.lifecycle import machine_record
 from raftcluster.objects import Dict, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
@@ -56,7 +58,7 @@ class More(First, name="rows", version=2):
 
 
 def refusal(call, *arguments):
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises(TryAgain) as caught:
         call(*arguments)
     assert caught.value.code == "not-enabled"
     return caught.value
@@ -111,9 +113,11 @@ def test_writing_a_new_field_is_rejected_during_a_rolling_upgrade():
 
 
 def stopped_cluster():
+    """Return a cluster that accepts the next version without a migration, because its schemas are not recorded."""
     cluster = Cluster(3, First, mail=False, replay=False)
     for number in range(3):
         cluster.stop(number)
+        (cluster.path(number) / machine_record.FILE).unlink()
     return cluster
 
 

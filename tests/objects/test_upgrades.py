@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import pytest
 
 from raftcluster import DataVersion, Migration, Node, OutcomeUnknown, Rejected, Unavailable, backup, join, once
+from raftcluster.errors import TryAgain
 from raftcluster.objects import Dict, Replicated, Table, command
 from raftcluster.testing import Cluster
 from tests.support.helpers import free_ports
@@ -68,7 +69,7 @@ def restart(cluster, number, *machines):
 
 
 def refusal(call, *arguments, **named):
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises((Rejected, TryAgain)) as caught:
         call(*arguments, **named)
     return caught.value.code, caught.value.subject
 
@@ -85,6 +86,8 @@ def background_calls(handle, user):
                 with once(request):
                     assert handle.take(user, 1) == count + 1
                 count, request = count + 1, os.urandom(16)
+            except TryAgain:  # No call may be refused during the upgrade.
+                raise
             except (Unavailable, OutcomeUnknown):
                 continue
         return count
@@ -129,7 +132,7 @@ def test_new_member_fails_to_start_if_it_lacks_an_enabled_command(tmp_path):
     with Cluster(1, WithReset) as cluster:
         WithReset(cluster[0], deadline=PATIENT).take("anna", 5)
         token, listen = str(cluster[0].members.invite("mx1")), ("127.0.0.1", free_ports(1)[0])
-        join(tmp_path, address=cluster[0].mesh.address, token=token, node="mx1", listen=listen, machines=[Limits()])
+        join(tmp_path, address=cluster[0]._mesh.address, token=token, node="mx1", listen=listen, machines=[Limits()])
         with pytest.raises(DataVersion, match="this program lacks it"):
             Node.open(tmp_path, machines=[Limits()], nameservers="none")
         with Node.open(tmp_path, machines=[Latest()], nameservers="none") as node:

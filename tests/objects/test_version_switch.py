@@ -115,10 +115,12 @@ def test_upgrade_rejects_only_incompatible_in_flight_commands(cluster):
         for _ in range(2):
             with once("retried"):
                 refused.append(submitted(sizes.set, "retried", 5))
-        batch = submitted(batch_of(sizes.set, "batch", 5))
+        batch = batch_of(sizes.set, "batch", 5)
+        sent = submitted(batch)
         deleted = submitted(sizes.delete, "deleted")
         newer = submitted(Users2(node).set, "ben", User2("Ben"))
-    errors = [future.result(PATIENCE_SECONDS) for future in refused] + batch.result(PATIENCE_SECONDS)
+    assert sent.result(PATIENCE_SECONDS).code == "incomplete"
+    errors = [future.result(PATIENCE_SECONDS) for future in refused] + batch.outcomes
     assert [getattr(error, "code", error) for error in errors] == ["not-enabled"] * len(errors)
     assert "values of version 1" in errors[0].message
     assert deleted.result(PATIENCE_SECONDS) is True
@@ -162,7 +164,7 @@ def test_largest_allowed_batch_is_applied_in_order(cluster):
     jobs.put(0)
     count = limits.OPERATION_COMMANDS
     # A query runs on the tick thread, so all these commands are sent in one turn.
-    futures = cluster[0].query("jobs", lambda *_: [submitted(jobs.put, 1) for _ in range(count)])
+    futures = cluster[0].query("jobs", lambda *_: [submitted(jobs.put, 1) for _ in range(count)], consistency="local")
     assert [future.result(PATIENCE_SECONDS) for future in futures] == list(range(2, count + 2))
     for places in (None, [None], [[0, 9, ["put", {"item": 1}]]], [[7, 9, None]]):
         with pytest.raises(Rejected, match="malformed command"):

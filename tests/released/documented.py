@@ -35,6 +35,7 @@ def undocumented_additions(released: Surface, present: Surface) -> Iterator[str]
             owner, _, member = name.rpartition(".")
             bases = (present.get(owner) or {}).get("bases", ())
             is_inherited = any(f"raftcluster.{base}.{member}" in released for base in bases)
+            is_inherited |= owner.startswith("raftcluster.objects.") and _is_documented(f"objects.Replicated.{member}")
             is_twin = member.startswith("a") and _is_documented(f"{owner}.{member[1:]}")
             if not (is_inherited or is_twin or _is_documented(name)):
                 yield name

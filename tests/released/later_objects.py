@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Annotated, Any
 from uuid import UUID
 
-from raftcluster import Rejected
+from raftcluster import RaftclusterError, Rejected
 from raftcluster.objects import Counter, Queue, Replicated, Set, StoredAs, Table, command, named
 from tests.released.objects import YEAR
 
@@ -65,7 +65,11 @@ def fill(host: Any, user: str) -> None:
     batch = Calendar(host).book.batch()
     for day, booking in enumerate(BOOKINGS, 1):
         batch.add(user, datetime(2026, 1, day, tzinfo=UTC), booking)
-    batch.call()
+    try:
+        batch.call()
+    except RaftclusterError as error:  # One booking has no guest. Release 1.0, which runs this too, raises nothing.
+        if error.code != "incomplete":
+            raise
     Holidays(host).update([(user, day) for day in DAYS], ttl=YEAR)
     Stock(host).set(12, key=user)
     letters = Letters(host)

@@ -41,7 +41,7 @@ class Member:
     def equip(self, release_port: int, release: str) -> None:
         """Have `join` and `open` add objects, shared tables, a quarantine and a worker socket.
 
-        It needs release 0.2. The objects are those of a program for `release`.
+        The objects are those of a program for `release`.
         """
         from tests.released import objects
         from tests.support.helpers import free_ports
@@ -56,32 +56,14 @@ class Member:
             "release": ("127.0.0.1", release_port),
         }
 
-    def add_own_names(self) -> None:
-        """Add the objects of `own_names` to those of `equip`."""
-        from tests.released.own_names import Chores, Tags
-
-        self.machines += [Tags(), Chores()]
-
-    def add_moving_rows(self) -> None:
-        """Add the object of `moving_rows` to those of `equip`."""
-        from tests.released.moving_rows import Retries
-
-        self.machines.append(Retries())
-
-    def add_expiring_rows(self) -> None:
-        """Add the object of `expiring_rows` to those of `equip`."""
-        from tests.released.expiring_rows import Quotas
-
-        self.machines.append(Quotas())
-
     def init(self) -> None:
         raftcluster.init(self.path, cluster="mail", **self.place)
 
     def join(self, port: int, token: str) -> None:
         raftcluster.join(self.path, address=("127.0.0.1", port), token=token, machines=self.machines, **self.place)
 
-    def rejoin(self) -> None:
-        raftcluster.rejoin(self.path, machines=self.machines)
+    def rejoin(self, port: int = 0) -> None:
+        raftcluster.rejoin(self.path, address=("127.0.0.1", port) if port else None, machines=self.machines)
 
     def open(self, keep_entries: int = 10) -> None:
         """By default the log is so short that a member that was away needs a snapshot."""
@@ -147,7 +129,7 @@ class Member:
                 command, ident = ["acquire", name, node.id, node.name, 1_000, 0], name.encode().ljust(16)
                 node.submit("lease", command, lambda *outcome, put=box.put: put(outcome), id=ident, deadline=SECONDS)
 
-        node.query("lease", submit)
+        node.query("lease", submit, consistency="local")
         outcomes = [box.get() for box in boxes.values()]
         for _, error in outcomes:
             if error is not None:
@@ -171,10 +153,8 @@ class Member:
             host = {"client": f"198.18.{n}.1", "client_name": f"out-{n}.postbote.example"}
             verdict = greylist.check(sender=f"{mark}@shop.example", **MAIL | host)
         assert verdict.reason == "early", "the second host of a pool goes on with the wait"
-        if "raftcluster.observers" in features:
-            self._use_features_of_0_3(mark)
-        if "raftcluster.config-pieces" in features:
-            self._set_in_pieces(mark)
+        self._change_members_and_quarantine(mark)
+        self._set_in_pieces(mark)
 
     def _set_in_pieces(self, mark: str) -> None:
         """Propose the pieces directly, because an upload sends them only to a distant member."""
@@ -186,7 +166,7 @@ class Member:
         self.node.propose("config", ["transact", [], [["blob", "in-pieces", digest]], "", "", self.node.name])
         assert self.node.config.get("in-pieces") == value
 
-    def _use_features_of_0_3(self, mark: str) -> None:
+    def _change_members_and_quarantine(self, mark: str) -> None:
         members = self.node.members
         members.prefer([each.name for each in members.list()])  # All are preferred, so the lead stays where it is.
         members.invite(mark, observer=True)
@@ -215,10 +195,7 @@ class Member:
                 module.check(worker, mark)
 
     def follow_node(self, mark: str, socket: str) -> None:
-        """Follow the configuration and collect the metrics, as a worker of the node that has this socket.
-
-        It needs release 0.8, at that node too.
-        """
+        """Follow the configuration and collect the metrics, as a worker of the node that has this socket."""
         from tests.support.helpers import eventually
 
         prefix, key = f"followed/{mark}/", f"followed/{mark}/value"
@@ -236,21 +213,6 @@ class Member:
 
             eventually(has_histograms, SECONDS, "the node's metrics are collected")
 
-    def call_object(self, socket: str, name: str, method: str, *arguments: Any) -> Any:
-        """Call a method of the object `name`, as a worker of the node that has this socket."""
-        (kind,) = (type(each) for each in self.machines if each.name == name)
-        with raftcluster.Worker(socket, timeout=SECONDS) as worker:
-            return getattr(kind(worker, deadline=SECONDS), method)(*arguments)
-
-    def call_batch(self, socket: str, name: str, method: str, calls: list[list[Any]], deadline: float) -> Any:
-        """Do as `call_object` does, with a batch of these calls. It needs release 0.3."""
-        (kind,) = (type(each) for each in self.machines if each.name == name)
-        with raftcluster.Worker(socket, timeout=SECONDS) as worker:
-            batch = getattr(kind(worker, deadline=deadline), method).batch()
-            for arguments in calls:
-                batch.add(*arguments)
-            return batch.call()
-
     def hold(self, mark: str) -> str:
         """Hand a message with this subject to the node's quarantine, and return its id."""
         from tests.released import held_mail
@@ -259,12 +221,22 @@ class Member:
         listing = self.node.quarantine.list(limit=1000, sender=held_mail.SENDER, consistency="linearizable")
         return next(each.id for each in listing.messages if each.reason == mark)
 
+    def check_many(self, count: int) -> None:
+        for number in range(count):
+            self.node.greylist.check(sender=f"sender{number % (count // 2)}@example.net", **MAIL)
+
+    def serve_control(self) -> None:
+        from raftcluster.server.control_server import ControlServer
+
+        self.control = ControlServer(self.node, self.path / "control.sock")
+        self.control.start()
+
+    def changes(self) -> list[tuple[str, str]]:
+        return [(each.action, each.subject) for each in self.node.members.log()]
+
     def has_voters(self, count: int) -> bool:
         roles = [each.role for each in self.node.members.list()]
         return roles == ["voter"] * count and self.node.certs.show().pending is None
-
-    def is_renewed(self) -> bool:
-        return self.node.certs.show().pending is None
 
     def rotate(self) -> None:
         self.node.certs.wait(self.node.certs.rotate())
@@ -277,12 +249,6 @@ class Member:
 
     def products(self) -> list[str]:
         return [each["product"] for each in sorted(self.node.status()["members"], key=itemgetter("name"))]
-
-    def support_only(self, features: list[str]) -> None:
-        """Support no other features, so that none keeps a release from starting. Call it before `open`."""
-        from raftcluster.lifecycle.machine_set import MachineSet
-
-        MachineSet.supported_features = lambda *_: features
 
     def enabled(self) -> list[str]:
         return [each.name for each in self.node.members.features() if each.enabled]

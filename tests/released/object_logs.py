@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from contextlib import suppress
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -20,6 +21,7 @@ import pytest
 
 from raftcluster import Node
 from raftcluster.codec import pack, unpack
+from raftcluster.errors import Incomplete
 from raftcluster.testing import Cluster
 from tests.released import later_objects, objects
 from tests.released.later_objects import DAYS, Holidays, Letters, Stock
@@ -95,13 +97,15 @@ def _call_every_later_command(node: Node) -> None:
     batch.add()
     for amount in (2**63 - 1, 2**63 - 1, -1):
         batch.add(amount, key="large")
-    batch.call()
+    with suppress(Incomplete):  # The counter overflows.
+        batch.call()
 
     letters = Letters(node)
     for wrong in ({"delay": -1}, {"max_attempts": 0}, {"bound": 0}):
         rejection(letters.schedule, "refused", **wrong)
     number = letters.schedule("twice", max_attempts=2, priority=-1)
-    for attempt, end in enumerate((letters.give_back, letters.fail, letters.fail), 1):
+    fail_now = partial(letters.fail, delay=0.0)
+    for attempt, end in enumerate((letters.give_back, fail_now, fail_now), 1):
         letters.retry(number)
         letters.take(lifetime=60)
         for _ in range(2):

@@ -1,7 +1,7 @@
 """A program's replicated objects: a class of its own, and one of each ready-made kind.
 
-Releases from 0.2 on run this file, too. Their logs and directories hold the names and types of these classes, so
-these never change. `later_objects` has the classes that need release 0.3.
+The logs and directories of the releases from 0.2 on hold the names and types of these classes, so these never
+change. `later_objects` has the classes that need release 0.3.
 """
 
 from __future__ import annotations

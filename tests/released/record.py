@@ -1,7 +1,8 @@
 """Records the newest release's behavior for the compatibility tests: `python -m tests.released.record`.
 
-The release is installed from the history, and runs the recorders of this checkout. Only what it has changed is kept;
-for the rest, the files of earlier releases serve. Files that exist are not made again.
+The release is installed from the history, and runs the recorders of this checkout. Its surface replaces that of the
+previous release. Of the other files, only those that it has changed are kept, and those of earlier releases serve for
+the rest. Files that exist are not made again.
 """
 
 from __future__ import annotations
@@ -79,6 +80,7 @@ def record(folder: Path) -> None:
             print(f"{name}: {(kept / name).stat().st_size} bytes")
         else:
             print(f"{name}: adds nothing to the earlier releases")
+    recorded_file(PREVIOUS, "surface.json").unlink(missing_ok=True)
 
 
 if __name__ == "__main__":

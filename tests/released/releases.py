@@ -22,7 +22,7 @@ def listed(root: Path) -> dict[str, str]:
 
 COMMITS = listed(ROOT)
 RELEASES = tuple(COMMITS)
-OLDEST, *_, PREVIOUS, NEWEST = RELEASES
+*_, PREVIOUS, NEWEST = RELEASES
 
 
 def before(release: str) -> tuple[str, ...]:
@@ -35,22 +35,26 @@ def since(release: str) -> tuple[str, ...]:
     return RELEASES[RELEASES.index(release) :]
 
 
-def after(release: str) -> tuple[str, ...]:
-    """Return the releases that are newer than this one, oldest first. There are none after the newest."""
-    return since(release)[1:]
-
-
-BEFORE_0_2 = before("0.2.0")
 SINCE_0_2 = since("0.2.0")
 """The releases that have replicated objects, shared tables and held mail."""
 SINCE_0_3 = since("0.3.0")
 """The releases that have `later_objects`, observers, and backups with held mail."""
 SINCE_0_4 = since("0.4.0")
 """The releases that have `objects_of_0_4`."""
-SINCE_0_8 = after("0.7.0")
-"""The releases that have `objects_of_0_8`, `MetricsCollector`, and SPF results in the mail log."""
-SINCE_0_9 = after("0.8.1")
-"""The releases that store the addresses of the members' names."""
+SINCE_0_8 = since("0.8.0")
+"""The releases that have `objects_of_0_8`."""
+
+_FEATURES_BEFORE_1_0 = {
+    "0.1.0-later": """
+        greylist-any-delay greylist-dns greylist-free-texts greylist-inherited greylist-list-files greylist-senders
+        migrations rename-member rename-product
+    """,
+    "0.2.0": "id-per-command",
+    "0.3.0": "batches observers preferred-leaders quarantine-upkeep",
+    "0.5.0": "greylist-paced-expiry greylist-training pinned-commands",
+    "0.6.0": "config-pieces",
+}
+"""The features that each release has added. From 1.0.0 on, a release's `replicated.json` lists its features."""
 
 
 def recorded_file(release: str, name: str) -> Path:
@@ -71,6 +75,9 @@ def file_in_force(release: str, name: str) -> Path:
 
 def features(release: str) -> list[str]:
     """Return the library's features that this release supports."""
+    if release in before("1.0.0"):
+        added = [names for first, names in _FEATURES_BEFORE_1_0.items() if release in since(first)]
+        return sorted(f"raftcluster.{name}" for names in added for name in names.split())
     names = json.loads(file_in_force(release, "replicated.json").read_text())["names"]
     return [name.removeprefix("feature ") for name in names if name.startswith("feature ")]
 

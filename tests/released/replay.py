@@ -41,7 +41,8 @@ def replay(make: Make, machine: str, entries: list[bytes]) -> Recording:
     results, checksums = [], []
     for index, entry in enumerate(entries, FIRST_INDEX):
         results.append(pack([each for _, each in node.applier.apply((entry, index, 1))[0]]))
-        checksums.append(zlib.crc32(pack({name: rows for name in names if (rows := tables.scan(name))})))
+        first_rows = {name: rows for name in names if (rows := tables.scan(name, limit=1_000))}  # As it was recorded.
+        checksums.append(zlib.crc32(pack(first_rows)))
     node.checkpoint((entries[-1], FIRST_INDEX + len(entries) - 1, 1))
     return Recording(machine, entries, results, checksums, node.hashes())
 

@@ -1,4 +1,4 @@
-"""Inventory of all that nodes must agree on, compared with the `replicated.json` of each release.
+"""Inventory of all that nodes must agree on, compared with the `replicated.json` of the newest release.
 
     names      commands, settings, kinds, tables, features, messages and their fields, and versions of files, each with
                its form
@@ -62,47 +62,10 @@ MODULES = (
 )
 LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATED", "_TYPES"}
 """Collections that grow with the names."""
-ON_STREAMS = {
-    "stream field size": "ignores it, and shows no progress of the snapshot",
-    "stream field trial": "ignores it, and joins without a trial of addresses",
-    "stream field reached": "never gets it: it is sent in answer to `trial`",
-    "stream field addresses": "never gets it: it is sent in answer to `reached`",
-    "stream field findings": "never gets it: it is sent in answer to `addresses`",
-    "stream field port": "never gets it beside `findings`",
-    "stream kind status": "is not asked: its hello does not list the kind in `streams`",
-    "stream field form": "refuses the question, and changes nothing; the empty host waits",
-    "stream kind quarantine": "is not asked: its hello does not list the kind in `streams`",
-    "stream kind desk": "is not asked: its hello does not list the kind in `streams`",
-    "stream field before": "never gets it: it belongs to the kind `desk`",
-    "stream field keys": "never gets it: it belongs to the kind `desk`",
-    "stream field next": "never gets it: it belongs to the kind `desk`",
-    "stream field text": "never gets it: it belongs to the kind `desk`",
-    "stream field lines": "ignores it in an answer of the kind `desk`, and reads `keys`",
-    "stream field former": "refuses the rejoin as malformed, and changes nothing",
-}
+ON_STREAMS: dict[str, str] = {}
 """Additions to streams that need no feature -> what a released node does with each."""
-RENAMED: dict[str, str] = {
-    "destruction.AFTER": "ALLOWED_VERBS",
-    "membership.audit_trail.KEPT": "MAX_ENTRIES",
-    "membership.features.NAMES": "MAX_FEATURES",
-    "membership.generations.ASLEEP_MS": "MAX_ASLEEP_MS",
-    "membership.generations.COLLECT_MS": "COLLECT_TIMEOUT_MS",
-    "membership.generations.GENERATIONS": "MAX_OLD_GENERATIONS",
-    "membership.generations.REMOVED": "MAX_REMOVED_MEMBERS",
-    "membership.generations.RETIRE_MS": "RETIRE_TIMEOUT_MS",
-    "membership.member_commands.ADDRESSES": "MAX_INVITED_ADDRESSES",
-    "membership.member_commands.INVITATIONS": "MAX_INVITATIONS",
-    "membership.member_commands.INVITATION_SECONDS": "MAX_TOKEN_LIFETIME",
-    "membership.member_commands.KEPT_MS": "EXPIRED_TOKEN_RETENTION_MS",
-    "membership.tables.INVITATIONS": "MAX_INVITATIONS",
-    "membership.tables.LINKS": "MAX_CHAIN_LINKS",
-    "membership.tables.REMOVED": "MAX_REMOVED_MEMBERS",
-}
+RENAMED: dict[str, str] = {}
 """A constant as a release has recorded it -> its present name, without module and leading underscore."""
-NEVER_GIVEN = {" bytes, more than ", " is no text"}
-"""Texts of released rejections that `apply` could never reach, because a pattern's length and encoding are checked
-before its address is folded.
-"""
 DECLARE = "under a feature to the `features` of its state machine"
 
 
@@ -160,8 +123,7 @@ def take(unreleased: set[str], *, all_texts: bool) -> tuple[Inventory, Branches]
     `all_texts` includes the rejections that a log reaches, which an earlier release may have had no log for.
     """
     loaded = [module for name, module in sys.modules.copy().items() if name.startswith(MODULES)]
-    # The stand-in for a module's former name has no file.
-    modules = {str(module.__file__): module for module in loaded if "__file__" in vars(module)}
+    modules = {str(module.__file__): module for module in loaded}
     for module in modules.values():
         for cached in vars(module).values():
             if hasattr(cached, "cache_clear"):
@@ -220,7 +182,7 @@ def differences(released: Inventory, present: Inventory) -> Iterator[str]:
                 "and add a new one beside it"
             )
     yield from _changed_constants(released.constants, present.constants)
-    for text in sorted({*released.texts} - {*present.texts} - NEVER_GIVEN):
+    for text in sorted({*released.texts} - {*present.texts}):
         yield f"the rejection {text!r} is gone or reworded, but nodes store and compare results: keep its text"
 
 
@@ -290,10 +252,11 @@ def _is_guard(node: ast.AST, declared: set[str]) -> bool:
 
 
 def _declared_in(place: str, additions: set[str]) -> set[str]:
-    """The names of those `additions` that are to the machines of this module's package."""
+    """The names of those `additions` that are to the machines of this module's package, or to all machines."""
     packages = {each.name: type(each).__module__.split(".") for each in all_machines()}
     own = [each.split() for each in additions if place.partition(".")[0] in packages.get(each.split()[0], ())]
-    return {words[-1].replace("-", "_") for words in own}
+    names = {words[-1].replace("-", "_") for words in own}
+    return names | {"has_safe_defaults"} if "engine rule safe-defaults" in additions else names
 
 
 def _is_code(statement: ast.stmt) -> bool:
@@ -353,9 +316,7 @@ def _constants(function: ast.AST, module: ModuleType, place: str) -> Iterator[tu
 
 
 def read(release: str) -> Inventory:
-    # Releases before 1.0 also noted which features a node reports unasked. Nodes need not agree on that.
-    text = file_in_force(release, "replicated.json").read_text().replace(', by default"', '"')
-    return Inventory(**json.loads(text))
+    return Inventory(**json.loads(file_in_force(release, "replicated.json").read_text()))
 
 
 def write(file: Path, content: dict[str, Any]) -> None:
@@ -369,8 +330,7 @@ def unreleased() -> set[str]:
 
 def compare() -> Iterator[str]:
     present, branches = take(unreleased(), all_texts=True)
-    for release in having("replicated.json"):
-        yield from (f"since {release}: {each}" for each in differences(read(release), present))
+    yield from (f"since {NEWEST}: {each}" for each in differences(read(NEWEST), present))
     yield from new_branches(json.loads(BRANCHES.read_text()), branches)
 
 

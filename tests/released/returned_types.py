@@ -12,24 +12,10 @@ from typing import Any
 import raftcluster
 from raftcluster import Client
 from raftcluster.testing import Cluster
-from tests.released.surface import FOR_PEERS, MODULES, OPERATORS, PARTS, public_members, type_hints
+from tests.released.surface import MODULES, OPERATORS, PARTS, public_members, type_hints
 
 PUBLIC_MODULES = "backup codec errors extension machine objects status testing".split()
 """The modules beside `raftcluster.types` that export types. Type checkers do not see former paths, so none counts."""
-INTERNAL = {
-    "Call": "resumption shortcut",
-    "Client": "connection outgoing",
-    "GreylistLists": "index",
-    "MergedLog": "line_batches",
-    "Node": " ".join(["mesh", "objects", *FOR_PEERS]),
-    "ObjectReads": "lines proposer",
-    "Settings": "access_line_waits waits",
-    "SharedFiles": "status",
-    "Stream": "member",
-    "TargetHost": "shell",
-    "Worker": "connection outgoing",
-}
-"""Maps a class to its members that only the library uses, and whose types therefore stay private."""
 
 
 def exported_elsewhere() -> dict[str, Any]:
@@ -37,7 +23,7 @@ def exported_elsewhere() -> dict[str, Any]:
     found = {f"raftcluster.{name}": getattr(raftcluster, name) for name in raftcluster.__all__}
     for module in (f"raftcluster.{each}" for each in PUBLIC_MODULES):
         home = importlib.import_module(module)
-        names = [*MODULES[module].split(), *getattr(home, "__all__", ())]
+        names = [*MODULES.get(module, "").split(), *getattr(home, "__all__", ())]
         found |= {f"{module}.{name}": getattr(home, name) for name in names}
     return found
 
@@ -78,8 +64,6 @@ def _member_types(kind: type) -> Iterator[tuple[str, Any]]:
     """Yield the name and the type of each public field, and of the result of each public method and property."""
     fields = type_hints(kind)
     for name in (*public_members(kind), *OPERATORS, "__call__"):
-        if name in INTERNAL.get(kind.__name__, "").split():
-            continue
         member = inspect.getattr_static(kind, name, None)
         for inner in ("fget", "func", "__func__", "function"):  # Properties, class methods and commands have these.
             member = getattr(member, inner, member)

@@ -17,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import raftcluster
 from raftcluster import Node, Service
+from raftcluster.calls.protocol import HELLO, MINOR
 from raftcluster.codec import pack, unpack
 from raftcluster.server.call_server import offered_calls
 from tests.support.helpers import eventually, free_ports
@@ -26,7 +27,7 @@ Entries = Iterator[tuple[str, Any]]
 
 ERROR = 1
 """The kind of a node's answer that carries an error."""
-OUTSIDE_THE_TABLE = ("check", "lease.get", "lease.scan")
+OUTSIDE_THE_TABLE = ("check",)
 """The calls whose arguments do not travel by name, or that only the worker socket has."""
 ROUTES = {
     "GET": "/ /live /ready /metrics /overview /report/1d /report/7d",
@@ -158,7 +159,7 @@ def _accepted(path: Path, calls: Iterable[str]) -> Iterator[str]:
                     if answered == number:
                         return dict(value) if kind == ERROR else {}
 
-        send([])
+        send([[1, HELLO, MINOR, None]])
         unknown = error(1, "no.such.call")["message"]
         for number, call in enumerate(calls, 2):
             found = error(number, call)

@@ -24,7 +24,6 @@ import raftcluster
 from raftcluster import Envelope, Mail, Migration, Node, Service, migration
 from raftcluster.codec import Value
 from raftcluster.machine import Tables
-from tests.released.releases import NEWEST, SINCE_0_8, SINCE_0_9
 from tests.support.helpers import eventually, free_ports
 from tests.support.program import ADDITIONS
 
@@ -86,7 +85,7 @@ def read(node: Node) -> dict[str, Any]:
     """All that is stored, by what it is, as JSON has it."""
     node.quarantine.attach(KEY)
     config, greylist, notes, quarantine = node.config, node.greylist, node.notifications, node.quarantine
-    path = Path(node.directory.path)
+    path = Path(node._directory.path)
     entry = "key revision value author reason node number deleted time"
     settings = greylist.settings().values()
     held = [quarantine.show(each.id) for each in quarantine.list().messages]
@@ -94,7 +93,7 @@ def read(node: Node) -> dict[str, Any]:
     found = {
         "node": [node.name, node.id, node.cluster_id],
         "config": {key: config.get(key) for key in config.keys("") if key != "large"},
-        "config, of this host": config.local.values("local/"),
+        "config, of this host": config.local._values("local/"),
         "config, large": hashlib.sha256(str(config.get("large")).encode()).hexdigest(),
         "config, history": rows(config.history("site/motd"), entry),
         "config, log": rows(config.log(limit=100), entry.replace("value ", "")),
@@ -194,7 +193,6 @@ def _fill(node: Node) -> None:
 
 def _use_features(node: Node, folder: Path) -> None:
     greylist, clients = node.greylist, folder / "whitelist_clients"
-    node.members.enable_feature("raftcluster.greylist-any-delay", deadline=60)  # A lab cluster does not ask for it.
     greylist.configure({"delay": 1})
     eventually(
         lambda: greylist.check(client="203.0.113.7", client_name="out-1.postbote.example", **POOL).action == "pass"
@@ -218,7 +216,7 @@ def _use_features(node: Node, folder: Path) -> None:
 def _log_spf_result(node: Node) -> None:
     """Log a deferral with an SPF result. A check finds none by itself, because the recorders run without DNS."""
     verdict = node.greylist.check(**MAIL["deferred"])
-    node.maillog.decided(Mail(**MAIL["deferred"]), verdict, "api", "softfail")
+    node.maillog._decided(Mail(**MAIL["deferred"]), verdict, "api", "softfail")
 
 
 def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
@@ -242,7 +240,7 @@ def _make(archive: Path) -> None:
         folder, address = Path(name), ("127.0.0.1", free_ports(1)[0])
         os.chdir(folder)
         data, saved = folder / "data", folder / "state.backup"
-        raftcluster.init(data, cluster="kept", node="mx1", listen=address, lab=True, product="former/1")
+        raftcluster.init(data, cluster="kept", node="mx1", listen=address, product="former/1")
         with Node.open(data, product="former/1", machines=[Counter()]) as node:
             node.members.rename_product(PRODUCT)
         with Service(data, policy=None, product=PRODUCT, machines=[Counter(), Migration(new=Tally())]) as service:
@@ -251,13 +249,12 @@ def _make(archive: Path) -> None:
             _second_member(node, folder, address)
             _fill(node)
             _use_features(node, folder)
-            if NEWEST in SINCE_0_8:
-                _log_spf_result(node)
+            _log_spf_result(node)
             node.maillog.flush()
             node.backup(saved)
             eventually(lambda: [each["event"] for each in raftcluster.read_events(data)].count("backup-taken"))
             expected = {"made": time.time(), "state": read(node)}
-            assert expected["state"]["mail log, SPF"] or NEWEST not in SINCE_0_8
+            assert expected["state"]["mail log, SPF"]
             unused = ADDITIONS.keys() - {*expected["state"]["features"], migration.FEATURE}
             assert not unused, f"_use_features is to use {unused}, and `read` to find what they store"
         (folder / "expected.json").write_text(json.dumps(expected, indent=1, ensure_ascii=False) + "\n")
@@ -270,12 +267,12 @@ def _make_production(archive: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="raftcluster-stored-") as name:
         data = Path(name) / "data"
         (port,) = free_ports(1)
-        host = "localhost" if NEWEST in SINCE_0_9 else "127.0.0.1"
-        raftcluster.init(data, cluster="production", node="mx1", listen=("127.0.0.1", port), advertise=(host, port))
+        raftcluster.init(
+            data, cluster="production", node="mx1", listen=("127.0.0.1", port), advertise=("localhost", port)
+        )
         with Node.open(data) as node:
             assert node.greylist.check(**MAIL["deferred"]).action == "defer"
-            if NEWEST in SINCE_0_9:
-                eventually(lambda: "known_addresses" in (data / "node.json").read_text())
+            eventually(lambda: "known_addresses" in (data / "node.json").read_text())
         with tarfile.open(archive, "w:xz") as packed:
             packed.add(data, "data")
 

@@ -1,8 +1,8 @@
 """The public surface: names, parameters, fields of results, commands and options, as data that can be compared.
 `service_surface` adds the sockets, web routes, metrics and keys of the status.
 
-`record` runs this under a release, to say what programs written against it may use. The release's surface.json has the
-entries that it has added or changed.
+`record` runs this under a release, to say what programs written against it may use. Only the newest release keeps its
+surface.json.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from typing import Any
 import click
 
 import raftcluster
-from raftcluster import Node, Worker
-from tests.released.releases import PREVIOUS, before, recorded_file
+from raftcluster import Client, Node, Worker
+from tests.released.releases import NEWEST, recorded_file
 from tests.released.service_surface import LATE_KEYS, service_surface
 from tests.support.helpers import eventually, free_ports
 
@@ -39,113 +39,43 @@ argument. A name that only has to exist maps to null.
 MODULES = {
     "raftcluster.assembly.client": "Client",
     "raftcluster.backup": "FileCounts Preview Recovered Restored Summary Survivor preview recover save verify",
-    "raftcluster.cli.main": "main",
-    "raftcluster.codec": "Value pack unpack",
-    "raftcluster.config.rules": (
-        "BlobMissing CyclicValue Forgotten InvalidValue NodeLocal RevisionMismatch ValueTooLarge"
-    ),
-    "raftcluster.control.client": "Client",
-    "raftcluster.control.server": "ControlServer",
-    "raftcluster.discovery.candidate": "Candidate Found Reach Sighting State Survey",
-    "raftcluster.discovery.domain": "MailExchangers Services",
-    "raftcluster.discovery.inquiry": "Inquiry Provider",
-    "raftcluster.discovery.keepalived": "Keepalived",
-    "raftcluster.discovery.pacemaker": "Pacemaker",
-    "raftcluster.discovery.site": "Site",
-    "raftcluster.errors": "RaftclusterError Refusal Rejected Unavailable OutcomeUnknown Forked Damaged NotRunning "
-    "StorageRefusal DataVersion StorageFull StorageFailed Removed Excluded BackupDamaged BackupForeign AddressInUse "
-    "MissingPrivilege LinkRefused OtherCluster ChecksFailed MixedRealms FrameError PushFailed",
+    "raftcluster.codec": "Value",
+    "raftcluster.config.rules": "InvalidValue",
+    "raftcluster.errors": "RaftclusterError Unavailable",
     "raftcluster.extension": "AuditTrail Audited Call CheckCounts EventKind ExtendedNode Extension FeatureTable "
     "GatedMachine Histogram MemberLinks Metric NodeContext PagePart RecordedFiles Route Stream StreamService "
     "TickHost TrailStep",
-    "raftcluster.failpoints": "arm",
-    "raftcluster.heap": "lean rare_collections trim",
-    "raftcluster.hosts.deployment": "artefact",
-    "raftcluster.hosts.discovery.dns_records": "MailExchangers Services",
-    "raftcluster.hosts.discovery.keepalived": "Keepalived",
-    "raftcluster.hosts.discovery.pacemaker": "Pacemaker",
-    "raftcluster.hosts.installation.artefact": "GLIBC SUMS WHEELS Artefact",
-    "raftcluster.hosts.installation.paths": "DIRECTORY FILES KEEP_FILES OPTIONS USER unit",
-    "raftcluster.iteration": "AsyncIteration Cursor Followers Idle Iteration",
-    "raftcluster.limits": "RING_RESULTS",
-    "raftcluster.machine": "ReadTables StateMachine Tables",
-    "raftcluster.machines.config.rules": (
-        "BlobMissing CyclicValue Forgotten InvalidValue NodeLocal RevisionMismatch ValueTooLarge"
-    ),
     "raftcluster.objects": "AsyncWatch BoundMethod BoundTable CallBatch Change Counter DeadLetter Delivery Dict "
     "FellBehind NoSuchKey Queue QueueFull Random RateExceeded RateLimit Replicated Set StoredAs Table Watch "
     "command named read",
-    "raftcluster.push.artefact": "SUMS WHEELS Artefact",
-    "raftcluster.push.build": "EPOCH",
-    "raftcluster.push.unit": "DIRECTORY OPTIONS USER unit",
-    "raftcluster.pushing": "artefact",
     "raftcluster.pytest_plugin": "raft_cluster",
-    "raftcluster.server.call_server": "ControlServer",
-    "raftcluster.server.client": "Client",
     "raftcluster.status": "AlarmRow AlternativeRow CommandRow ConditionCode ConditionRow LossRow MemberRow NextStep "
     "OverviewRow QuarantineStatus Rates StepAction WaitingRow",
     "raftcluster.testing": "Cluster NotReplayed ReplicasDiffer",
-    "raftcluster.version": "VERSION",
 }
-"""What the released documentation, examples, entry points and packaging import from elsewhere than `raftcluster`."""
+"""What the manual and its examples import from elsewhere than `raftcluster`."""
 
 PARTS = {
     "node": "backups config config.local files leaders greylist greylist.correspondents greylist.lists "
-    "greylist.records notifications quarantine lease members tokens certs maillog",
+    "greylist.records notifications quarantine lease members tokens certs maillog teardown",
     "worker": (
         "config greylist greylist.correspondents greylist.lists greylist.records notifications quarantine lease maillog"
     ),
     "client": "backups config files maillog greylist greylist.correspondents greylist.lists "
     "greylist.records notifications quarantine lease members tokens certs",
 }
-OF_THE_HOST = {"raftcluster.EXTENSION_STATE", "raftcluster.version.VERSION"}
+OF_THE_HOST = {"raftcluster.EXTENSION_STATE"}
 """Constants whose value depends on the installation."""
 OPERATORS = [
     f"__{name}__" for name in "getitem setitem delitem contains len iter aiter next anext enter aenter".split()
 ]
-UNDOCUMENTED = """
-    node.disk node.keeper node.objects node.config.troubles node.files.start node.files.status
-    node.greylist.decided_many node.greylist.preload node.greylist.troubles node.greylist.lists.index
-    node.leaders.add node.leaders.close client.outgoing().call.shortcut.probe worker.outgoing().call.shortcut.probe
-    client.outgoing().call.shortcut.list_of worker.outgoing().call.shortcut.list_of
-    node.leaders.signal node.maillog.decided_many worker.objects worker.config.on_fork client.objects client.files.clean
-    client.files.pack client.files.read raftcluster.objects.AsyncWatch.__init__ raftcluster.objects.BoundMethod.__init__
-    raftcluster.objects.BoundTable.__init__ raftcluster.objects.Random.__init__ raftcluster.objects.Watch.__init__
-    raftcluster.extension.Call.api raftcluster.extension.Call.resumption raftcluster.extension.Call.repeatable
-    raftcluster.extension.Call.shortcut raftcluster.extension.Call.check_owner raftcluster.extension.Call.method
-    raftcluster.extension.Call.is_open_to raftcluster.extension.Call.is_read_only raftcluster.extension.Call.seconds
-    raftcluster.extension.Call.takes_deadline raftcluster.extension.FeatureTable.needed_for
-    raftcluster.extension.MemberLinks.links().line_round_trip raftcluster.extension.TickHost.wait_for_lines
-    raftcluster.extension.TickHost.has_data client.outgoing().max_seconds worker.outgoing().max_seconds
-    client.outgoing().with_timeout worker.outgoing().with_timeout
-    raftcluster.extension.NodeContext.__init__ raftcluster.extension.Stream.__init__
-    raftcluster.extension.Stream.greeting raftcluster.extension.Stream.peer_certificate
-    raftcluster.extension.Stream.certificate raftcluster.extension.Stream.member raftcluster.extension.Stream.ends
-    raftcluster.extension.Stream.authenticated raftcluster.extension.Stream.handshake
-    raftcluster.extension.Stream.take_unread raftcluster.extension.Stream.close_with
-    raftcluster.objects.CallBatch.__init__ raftcluster.extension.Call.run_in_loop client.files.describe_doubts
-    node.own_vote raftcluster.extension.Call.draws_id raftcluster.extension.Call.restrict node.config.worker_problems
-    node.greylist.lists.use_delimiters node.quarantine.delivery_for node.supervision
-    raftcluster.extension.Call.is_brief node.has_app raftcluster.browse().hosts.facts.missing_target
-    node.teardown.destroy_this_host client.teardown.destroy_this_host
-    raftcluster.browse().hosts.facts.architecture raftcluster.browse().hosts.facts.is_musl
+SEEN_AS_PARTS = {"Client", "Config", "Greylist", "Leases", "Node", "Notifications", "Quarantine", "Worker"}
+"""Classes whose members are recorded once, from a running instance."""
+MADE_BY_NODES = """
+    AsyncWatch BoundMethod BoundTable CallBatch Config Greylist Lease Leases NodeContext NotReplayed Notifications
+    Quarantine Random Stream Watch
 """.split()
-"""Names and fields of results that only the library itself uses. No release records them, so they may change."""
-UNDOCUMENTED += [
-    f"raftcluster.{call}().works.{name}"
-    for call in ("install", "setup", "uninstall", "upgrade")
-    for name in """
-        is_founder keeps_program found.active_hash found.adopted found.other_directory found.unused found.version
-        target.facts.missing_target target.facts.architecture target.facts.is_musl
-    """.split()
-]
-OF_ENUMS = {"raftcluster.discovery.candidate.Reach.__init__", "raftcluster.discovery.candidate.State.__init__"}
-"""Releases have recorded these constructors, but they are Python's own, and differ between its versions."""
-FOR_PEERS = {"examine", "glance", "join", "recall", "snapshot"}
-"""Methods of `Node` that serve other nodes."""
-MADE_BY_NODES = {"Config", "Greylist", "Lease", "Leases", "NotReplayed", "Notifications", "Quarantine"}
 """Classes that no caller instantiates."""
-SEEN_AS_PARTS = MADE_BY_NODES - {"Lease", "NotReplayed"} | {"Client", "Node", "Worker"}
 
 
 def surface() -> Surface:
@@ -158,38 +88,28 @@ def surface() -> Surface:
     for module, names in {"raftcluster": " ".join(raftcluster.__all__), **MODULES}.items():
         home = importlib.import_module(module)
         for name in names.split():
-            found |= _described(f"{module}.{name}", getattr(home, name))
+            if hasattr(home, name):
+                found |= _described(f"{module}.{name}", getattr(home, name))
     # Programs do not construct these types, and their fields are recorded with the calls that return them.
-    if hasattr(raftcluster, "types"):  # It came with release 0.8.
-        found |= dict.fromkeys(f"raftcluster.types.{name}" for name in raftcluster.types.__all__)
+    found |= dict.fromkeys(f"raftcluster.types.{name}" for name in raftcluster.types.__all__)
     found |= _commands()
-    documented = {name: about for name, about in found.items() if name.partition("(")[0] not in UNDOCUMENTED}
-    for name, about in documented.items():
-        if about and "members" in about:
-            about["members"] = [each for each in about["members"] if f"{name}.{each}" not in UNDOCUMENTED]
     # The default `product` has the running version, but members compare only its name.
-    return dict(json.loads(re.sub(r"product='raftcluster/[^']+'", "product='raftcluster'", json.dumps(documented))))
+    return dict(json.loads(re.sub(r"product='raftcluster/[^']+'", "product='raftcluster'", json.dumps(found))))
 
 
-def recorded(release: str) -> Surface:
-    """Return the whole surface of a release."""
-    found: Surface = {}
-    for each in (*before(release), release):
-        found |= json.loads(recorded_file(each, "surface.json").read_text())
-    return {name: about for name, about in found.items() if name not in OF_ENUMS}
+def recorded() -> Surface:
+    """Return the surface of the newest release."""
+    return dict(json.loads(recorded_file(NEWEST, "surface.json").read_text()))
 
 
-def write_changes(file: Path, earlier: Surface, present: Surface) -> None:
-    """Write the entries that are new or have changed, one a line."""
-    changed = {name: about for name, about in present.items() if name not in earlier or earlier[name] != about}
-    lines = (f"\n{json.dumps(name)}: {json.dumps(about)}" for name, about in sorted(changed.items()))
+def write(file: Path, present: Surface) -> None:
+    """Write a surface with one entry a line, so that two releases can be compared with `diff`."""
+    lines = (f"\n{json.dumps(name)}: {json.dumps(about)}" for name, about in sorted(present.items()))
     file.write_text("{" + ",".join(lines) + "\n}\n")
 
 
 def _running(folder: Path) -> Iterator[tuple[str, Any]]:
     """The parts of a node, of a worker and of a client of the control socket."""
-    from raftcluster.server.client import Client
-
     raftcluster.init(folder / "data", cluster="surface", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
     with Node.open(folder / "data") as node, Worker(folder / "workers.sock") as worker:
         eventually(lambda: node.status().keys() >= LATE_KEYS, 60, "the status is complete")
@@ -249,7 +169,7 @@ def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
             yield from _described(f"{name}.{each}", static.function)
         elif inspect.ismethoddescriptor(static) and not callable(getattr(kind, each)):  # It is a table of an object.
             yield f"{name}.{each}", None
-        elif kind is not Node or each not in FOR_PEERS:
+        else:
             yield from _described(f"{name}.{each}", getattr(kind, each))
 
 
@@ -289,6 +209,8 @@ def _result(name: str, hint: Any, above: tuple[type, ...]) -> Iterator[tuple[str
     for each in typing.get_args(hint):
         yield from _result(name, each, above)
     hint = typing.get_origin(hint) or hint
+    if getattr(hint, "__name__", None) in SEEN_AS_PARTS:
+        return
     if isinstance(hint, type) and hint.__module__.startswith("raftcluster") and hint not in above:
         members = public_members(hint)
         fields = [each for each in members if not inspect.isroutine(inspect.getattr_static(hint, each, None))]
@@ -339,4 +261,4 @@ def _commands() -> Iterator[tuple[str, Any]]:
 
 
 if __name__ == "__main__":
-    write_changes(Path(sys.argv[1]), recorded(PREVIOUS), surface())
+    write(Path(sys.argv[1]), surface())

@@ -23,8 +23,8 @@ def made(tmp_path: Path) -> Path:
 
 
 def test_fixture_lookup_falls_back_to_an_earlier_release() -> None:
-    assert file_in_force("0.5.2", INVENTORY) == recorded_file("0.5.0", INVENTORY)
-    assert file_in_force("0.4.0", INVENTORY) == recorded_file("0.4.0", INVENTORY)
+    assert file_in_force("0.5.2", "stored.tar.xz") == recorded_file("0.5.0", "stored.tar.xz")
+    assert file_in_force("0.4.0", "stored.tar.xz") == recorded_file("0.4.0", "stored.tar.xz")
 
 
 @pytest.mark.parametrize("name", ARCHIVES)

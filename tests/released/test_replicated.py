@@ -22,7 +22,7 @@ from raftcluster.membership.state.features import LIBRARY_PREFIX, checked
 from tests.long.fuzz.surfaces.cluster import GENESIS
 from tests.released import objects, replicated
 from tests.released.object_logs import with_objects
-from tests.released.releases import NEWEST, before, having
+from tests.released.releases import NEWEST, RELEASES, having
 from tests.released.replay import FIRST_INDEX, Recording, load, replay
 from tests.released.replicated import Inventory, differences, new_branches
 from tests.support import checkout
@@ -87,15 +87,14 @@ def test_object_logs_from_past_releases_replay_identically(release: str, machine
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", having("replicated.json"))
-def test_recorded_logs_cover_every_released_command(release: str) -> None:
+def test_recorded_logs_cover_every_released_command() -> None:
     seen = set()
-    for recording in [each for so_far in (*before(release), release) for each in load(so_far)]:
+    for recording in [each for release in RELEASES for each in load(release)]:
         for command, result in outcomes(recording):
             inner = command[-1] if isinstance(command, list) and command[:1] == [ATTRIBUTED] else command
             if isinstance(inner, list) and inner:
                 seen.add((f"{recording.machine} command {inner[0]}", result[0]))
-    verbs = [name for name in replicated.read(release).names if " command " in name]
+    verbs = [name for name in replicated.read(NEWEST).names if " command " in name]
     assert {(verb, kind) for verb in verbs for kind in (operations.DONE, operations.REJECTED)} - seen == set()
 
 

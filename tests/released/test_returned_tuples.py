@@ -26,12 +26,6 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 NOT_RESULTS = {"CheckCounts", "Histogram", "Mail", "Metric", "PagePart", "Route", "StreamService", "TrailStep"}
 """The public named tuples that a program builds itself, and hands to the library."""
 MESSAGE = b"From: anna@example.net\r\nSubject: Hello\r\n\r\nThe body.\r\n"
-ENTRY_PICKLED_BY_0_8_1 = (
-    b"\x80\x04\x95\x91\x00\x00\x00\x00\x00\x00\x00\x8c\x1eraftcluster.mail.maillog.entry\x94\x8c\r_EntryWithS"
-    b"pf\x94\x93\x94(G?\xf8\x00\x00\x00\x00\x00\x00\x8c\x08Deferred\x94\x8c\x00\x94h\x04h\x04h\x04K\x00h\x04\x8c"
-    b"\x0bgreylisting\x94\x8c\x03api\x94h\x04h\x04h\x04h\x04\x89K\x00K\x07K\x00t\x94\x81\x94}\x94\x8c\x06resu"
-    b"lt\x94\x8c\x04fail\x94sb."
-)
 
 
 class Limits(msgspec.Struct):
@@ -77,13 +71,10 @@ def greylist_results(node):
     eventually(has_logged_spf)
     node.maillog.write("virus", "Rejected")
     eventually(lambda: any(entry.category == "virus" for entry in node.maillog.read()))
-    yield list(node.maillog.read()), node.maillog.page(), list(node.logs(0.0))
+    yield list(node.maillog.read()), list(node.logs(0.0))
     yield raftcluster.report_tables(raftcluster.greylist_report(node.logs))
     greylist.lists.add("allow", "client", "192.0.2.7")
     yield greylist.lists.changes()
-    yield greylist.lists.ruling("192.0.2.7", None, b"anna@example.net", b"ben@example.org", False)
-    greylist.records.forget(client="192.0.2.7")
-    yield greylist.records.acts()
 
 
 def quarantine_results(quarantine):
@@ -98,7 +89,7 @@ def quarantine_results(quarantine):
 
 def outage_results(cluster):
     node = cluster[0]
-    (access,) = (each for each in node.extensions if isinstance(each, HostAccess))
+    (access,) = (each for each in node._extensions if isinstance(each, HostAccess))
     cluster.kill(1)
     yield eventually(access.host.outage)
     yield eventually(lambda: raftcluster.NodeHealth.from_status(node.status()).alarms)
@@ -188,11 +179,6 @@ def test_returned_tuples_can_be_pickled(returned):
 def test_pickled_log_entries_keep_their_spf_result(returned):
     entries = pickle.loads(pickle.dumps(returned[types.MailLogEntry]))
     assert {entry.spf for entry in entries} == {"", "fail"}
-
-
-def test_log_entry_pickled_by_an_earlier_release_loads_as_the_public_type():
-    entry = pickle.loads(ENTRY_PICKLED_BY_0_8_1)
-    assert (type(entry), entry.time, entry.action, entry.spf) == (types.MailLogEntry, 1.5, "Deferred", "fail")
 
 
 def test_pickled_log_entry_has_no_state_that_an_older_reader_could_not_set():

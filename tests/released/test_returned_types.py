@@ -11,6 +11,7 @@ import pytest
 
 from raftcluster import types
 from tests.released.returned_types import classes_of_parts, exported_elsewhere, reachable_types
+from tests.released.surface import recorded
 
 WITHOUT_MAIL = """
 import sys
@@ -33,8 +34,10 @@ def test_types_module_exports_all_return_types_not_exported_elsewhere() -> None:
     returned = reachable_types(classes_of_parts() | elsewhere)
     exported = [getattr(types, name) for name in types.__all__]
     missing = {kind: path for kind, path in returned.items() if kind not in [*exported, *elsewhere.values()]}
-    assert missing == {}, "Add these to raftcluster/types.py, or their private source to INTERNAL in returned_types.py."
-    assert [kind for kind in exported if kind not in returned] == [], "No public call returns these."
+    assert missing == {}, "Add these to raftcluster/types.py, or make the members that lead to them private."
+    released = recorded()
+    new = [getattr(types, name) for name in types.__all__ if f"raftcluster.types.{name}" not in released]
+    assert [kind for kind in new if kind not in returned] == [], "No public call returns these."
 
 
 def test_static_type_exports_match_the_runtime_exports() -> None:

@@ -14,14 +14,12 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster import LeaseHeld, Node, Rejected, migration
+from raftcluster import LeaseHeld, Node, Rejected
 from raftcluster.errors import DataVersion
 from raftcluster.internal.host import PRODUCT as OWN_PRODUCT
-from raftcluster.mail.greylist.machine.settings import ANY_DELAY
 from tests.released.archives import state_at_its_time, unpack
 from tests.released.releases import having
 from tests.released.stored import MAIL, POOL, PRODUCT, Counter, Tally, read
-from tests.support.features import enabled_features, older_version
 from tests.support.helpers import eventually, free_ports
 from tests.support.program import FEATURES
 
@@ -117,23 +115,11 @@ def test_data_directory_from_a_past_release_opens_with_all_data(
     assert raftcluster.scrub(stored / "data", machines=machines).verdict == "sound"
 
 
-def test_short_greylist_delay_is_still_allowed_after_an_upgrade(
-    stored: Path, machines: list[Counter], expected: dict[str, Any]
-) -> None:
-    """It needs no feature that the release had not enabled, so it also works beside a member of that release."""
-    unused = {*FEATURES} - {*expected.get("features", ()), migration.FEATURE}
-    with older_version(*unused), opened(stored / "data", machines) as node:
-        assert node.greylist.settings().lab
-        node.greylist.configure({"delay": 1})
-        assert node.greylist.settings().delay == 1
-
-
 def test_short_greylist_delay_can_be_set_after_an_upgrade(release: str, tmp_path: Path) -> None:
     with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
         assert not node.greylist.settings().lab
         assert [each["deferred"] for each in node.greylist.stats()["nodes"].values()] == [1], "a check was made"
         node.greylist.configure({"delay": 1})
-        assert ANY_DELAY in enabled_features(node)
         assert node.greylist.settings().delay == 1
 
 

@@ -23,10 +23,10 @@ RIGHTS = {
         quarantine.show quarantine.headers quarantine.release quarantine.discard quarantine.select
         quarantine.release_many quarantine.discard_many quarantine.configure""",
     "change": """members.prefer audit transfer verify web.links web.withdraw files.put files.get files.remove files.log
-        files.rollback files.results files.stored files.hosts logs logs.lines quarantine.copies
+        files.rollback files.results files.stored files.hosts logs.lines quarantine.copies
         greylist.records.forgetting""",
     "workers": """check propose query changes.watch leaders.watch objects.read objects.watch config.schema config.values
-        config.changed config.problem config.local.set config.local.delete maillog.write quarantine.new_id
+        config.problem config.local.set config.local.delete maillog.write quarantine.new_id
         config.updates quarantine.capture greylist.check_many greylist.count_undecided maillog.count_dropped""",
     "": """members.invite members.remove members.replace members.move members.set_role members.rename
         members.confirm_clock members.rename_product backup backups.schedule backups.cancel tokens.list tokens.revoke

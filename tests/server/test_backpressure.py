@@ -10,7 +10,6 @@ import pytest
 
 from raftcluster import Worker, WorkerServer
 from raftcluster.calls import protocol
-from raftcluster.calls.releases import MINOR
 from raftcluster.internal import limits
 from raftcluster.server.call_server import WORKER_LOOP_STREAMS
 from raftcluster.testing import Cluster
@@ -77,11 +76,9 @@ def test_sending_a_large_value_to_all_watchers_uses_bounded_memory(node, server,
     assert "overdue" not in server.stats()
 
 
-@pytest.mark.parametrize("minor", [protocol.MINOR_0_6, MINOR])
-def test_stalled_client_does_not_block_watches_or_greylist_checks(server, worker, minor):
+def test_stalled_client_does_not_block_watches_or_greylist_checks(server, worker):
     with RawClient(server.path) as raw, bounded_memory():
         (stalled,) = server._connections
-        raw.send([1, protocol.HELLO, minor, None])
         raw.send(*([number, "config.watch", {"prefix": "large", "since": 0}, None] for number in range(1, 101)))
         eventually(lambda: stalled.unsent)
         with worker.config.watch("large", since=0) as watch:
@@ -93,7 +90,7 @@ def test_stalled_client_does_not_block_watches_or_greylist_checks(server, worker
 
 def test_list_stream_pauses_after_one_mebibyte_of_unread_items(server):
     with RawClient(server.path) as raw:
-        raw.send([1, protocol.HELLO, MINOR, None], [1, "config.history", {"key": "large"}, None])
+        raw.send([1, "config.history", {"key": "large"}, None])
         for number, reply in ((2, [1, protocol.MORE, 2, None]), (3, [1, protocol.CANCEL, None, None])):
             assert [raw.receive()[1] for _ in range(2)] == [protocol.ITEM] * 2
             raw.send([number, "config.keys", {}, None])

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster.calls.call import Call
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.protocol import END, ERROR, VALUE
 from raftcluster.server import call_queue
 from raftcluster.server.call_server import OfferedCall
@@ -25,8 +25,8 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 class NarrowServer(WorkerServer):
     """Has one thread of each kind, and the calls `work` and `listing`, which end once `gate` is set."""
 
-    threads = 1
-    streams = 1
+    _threads_per_queue = 1
+    _max_streams = 1
 
     def __init__(self, path: Path) -> None:
         super().__init__(LocalNode(), path)
@@ -34,9 +34,9 @@ class NarrowServer(WorkerServer):
         self.begun: list[tuple[str, float]] = []
         work = NarrowServer.work
         calls = [
-            Call("work", api=work, run=work),
-            Call("listing", api=work, run=work, is_stream=True),
-            Call("exit", api=work, run=lambda _: sys.exit()),
+            SocketCall("work", api=work, run=work),
+            SocketCall("listing", api=work, run=work, is_stream=True),
+            SocketCall("exit", api=work, run=lambda _: sys.exit()),
         ]
         self._calls = {call.name: OfferedCall(call, self) for call in calls}
 

@@ -4,27 +4,20 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-import re
 import types
 import typing
 from collections import abc
 from contextlib import suppress
-from itertools import pairwise
 from operator import attrgetter
 
 import pytest
 
 from raftcluster import Client, NotRunning
-from raftcluster.calls.releases import RELEASES, NodeTooOld, for_older_node
 from raftcluster.internal.retries.request_ids import is_drawing
-from raftcluster.internal.version import VERSION
 from raftcluster.server.call_server import offered_calls
 from raftcluster.testing import Cluster
-from tests.released.releases import since
-from tests.released.surface import recorded
 
 CLIENT = Client("unused")
-METHOD_OF = {"web.token": "web_token", "web.revoke": "revoke_web_tokens"}
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +27,8 @@ def methods():
     with Cluster(1, replay=False) as cluster:
         for name in offered_calls(cluster[0]):
             with suppress(AttributeError):
-                found[name] = (attrgetter(name)(cluster[0]), attrgetter(name)(CLIENT))
+                get = attrgetter(f"_{name}" if name.startswith("objects.") else name)
+                found[name] = (get(cluster[0]), get(CLIENT))
     assert len(found) > 100
     return found
 
@@ -91,40 +85,3 @@ def test_invalid_arguments_raise_type_error_on_every_call(arguments, named):
     for _ in range(2):
         with pytest.raises(TypeError):
             CLIENT.config.entry(*arguments, **named)
-
-
-def numbers(version: str) -> list[int]:
-    """Return the numbers of a version such as 0.5 or 0.5.2, which sort as the versions do."""
-    return [int(each) for each in re.findall(r"\d+", version)]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("release", since("0.1.0-later"))
-def test_api_additions_are_recorded_with_their_release_version(release):
-    surface = recorded(release)
-    later = [each for each in RELEASES if numbers(each.release) > numbers(release)]
-    remedy = f"what {release} lacks belongs in the row of a later version, in raftcluster/calls/releases.py"
-    if "calls on control.sock" in surface:
-        added = CLIENT._calls.keys() - surface["calls on control.sock"]["members"]
-        assert added == {call for each in later for call in each.calls}, remedy
-    for call in CLIENT._calls:
-        path = METHOD_OF.get(call, call)
-        if method := surface.get(f"client.{path}"):
-            released = {each.partition("=")[0].lstrip("*") for each in method["call"]}
-            added = inspect.signature(attrgetter(path)(CLIENT)).parameters.keys() - released
-            assert added == {name for each in later for name in each.arguments.get(call, ())}, f"{call}: {remedy}"
-
-
-def test_minor_protocol_versions_are_consecutive():
-    for earlier, later in pairwise(RELEASES):
-        assert numbers(earlier.release) < numbers(later.release) <= numbers(VERSION)
-        assert later.minor == earlier.minor + 1
-
-
-def test_client_sends_only_supported_arguments_to_an_older_node():
-    assert for_older_node(1, "web.token", {"metrics": False, "desk": None, "author": "anna"}) == {"metrics": False}
-    assert for_older_node(2, "backup", {"with_mail": True}) == {"with_mail": True}
-    with pytest.raises(NodeTooOld, match=r"with_mail of backup needs a node of release 0\.3"):
-        for_older_node(1, "backup", {"with_mail": True})
-    with pytest.raises(NodeTooOld, match="restart the node"):
-        for_older_node(2, "members.confirm_clock", {})

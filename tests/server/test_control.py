@@ -183,7 +183,7 @@ def test_watch_status_streams_updates(client: Client, node: LocalNode) -> None:
 
 
 def test_number_of_concurrent_streams_is_limited(client: Client) -> None:
-    streams = [client.watch_status(every=60) for _ in range(ControlServer.streams)]
+    streams = [client.watch_status(every=60) for _ in range(ControlServer._max_streams)]
     for stream in streams:
         next(stream)
     with pytest.raises(Unavailable, match="streams"):
@@ -240,7 +240,11 @@ def test_client_that_stops_reading_is_disconnected(
     monkeypatch.setattr(client_connection, "WORKER_ANSWER_SECONDS", 0.1)
     with socket.socket(socket.AF_UNIX) as sock:
         sock.connect(server.path)
-        sock.sendall(protocol.framed(pack([[1, "config.get", {"key": "large"}, None]])))
+        sock.sendall(
+            protocol.framed(
+                pack([[1, protocol.HELLO, protocol.MINOR, None], [1, "config.get", {"key": "large"}, None]])
+            )
+        )
         hung_up = select.poll()
         hung_up.register(sock, select.POLLRDHUP)
         assert hung_up.poll(60_000)

@@ -105,7 +105,7 @@ def test_malformed_message_closes_the_connection(server: WorkerServer, message: 
         ("config.watch", {"nothing": 1}),
         ("config.watch", {"since": "x"}),
         ("quarantine.capture", {"envelope": 7}),
-        ("lease.get", {"table": [], "key": 1, "consistency": "local"}),
+        ("query", {"machine": "lease", "reads": [[[], 1]], "consistency": "local"}),
         ("propose", {"machine": ["x"], "command": None, "deadline": 1.0}),
     ],
 )
@@ -307,16 +307,6 @@ def test_maximum_size_transaction_fits_in_one_frame(server: WorkerServer) -> Non
         for number, conditions in enumerate(([], [[key, "value", value] for key in "abcd"]), 1):
             raw.send([number, "config.transact", {"conditions": conditions, "changes": changes}, None])
             assert raw.receive() == [number, protocol.VALUE, number]
-
-
-def test_large_responses_are_sent_only_after_the_handshake(server: WorkerServer) -> None:
-    large = "x" * limits.WORKER_FRAME_BYTES
-    with RawClient(server.path) as raw:
-        raw.send([2, "config.get", {"key": "a", "default": large}, None])
-        assert "a frame has at most" in raw.receive()[2]["message"]
-        raw.reader = protocol.FrameReader(limits.FRAME_BYTES)
-        raw.send([1, protocol.HELLO, 4, None], [1, "config.get", {"key": "a", "default": large}, None])
-        assert raw.receive() == [1, protocol.VALUE, large]
 
 
 @pytest.mark.parametrize("how", ["ended", "gone"])

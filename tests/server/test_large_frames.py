@@ -15,7 +15,7 @@ import pytest
 from raftcluster import codec
 from raftcluster.assembly.worker import Worker
 from raftcluster.calls import protocol
-from raftcluster.calls.call import Call
+from raftcluster.calls.call import SocketCall
 from raftcluster.server import api, large_frames
 from raftcluster.server.call_server import OfferedCall
 from raftcluster.server.large_frames import FRAME_CONTAINERS, LARGE_FRAME_BYTES
@@ -80,7 +80,7 @@ def test_extension_call_accepts_arguments_with_very_many_lists(server: WorkerSer
     class Counting:
         """Stands for the extension."""
 
-    counting = Call("counter.count", run=lambda _, *, key, value: [key, len(value)])
+    counting = SocketCall("counter.count", run=lambda _, *, key, value: [key, len(value)])
     server._calls = {**server._calls, counting.name: OfferedCall(counting, Counting())}
     arguments = codec.pack_with_surrogates({"key": "\udcff", "value": [[]] * (FRAME_CONTAINERS + 1)})
     with RawClient(server.path) as raw:

@@ -13,7 +13,6 @@ import pytest
 from raftcluster import Client, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.calls import protocol
 from raftcluster.calls.conversation import Conversation
-from raftcluster.calls.releases import MINOR
 from raftcluster.config import api as config_api
 from raftcluster.internal import limits
 from raftcluster.server.control_server import ControlServer
@@ -143,7 +142,7 @@ def test_slowly_streamed_response_eventually_times_out(worker, slow_disk, monkey
 
 def test_greylist_check_is_not_blocked_by_a_long_response(server):
     with RawClient(server.path) as raw:
-        raw.send([1, protocol.HELLO, MINOR, None], [1, "config.keys", {}, None])
+        raw.send([1, "config.keys", {}, None])
         while not raw.receive()[2]:
             pass
         raw.send([2, "check", CHECK, None])
@@ -167,11 +166,3 @@ def test_list_request_restarts_if_the_connection_drops_midway(server, worker, mo
     monkeypatch.setattr(connection._long_answers, "pop", pop_and_disconnect)
     assert worker.config.keys("tenants/") == KEYS
     assert connection not in server._connections
-
-
-def test_old_client_gets_an_upgrade_hint_if_a_response_is_too_large(server):
-    with RawClient(server.path) as raw:
-        raw.send([1, protocol.HELLO, protocol.MINOR_0_6, None], [1, "config.keys", {}, None])
-        _, kind, error = raw.receive()
-    assert (kind, error["code"]) == (protocol.ERROR, "frame")
-    assert "upgrade this client" in error["remedy"]

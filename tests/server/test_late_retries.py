@@ -170,8 +170,8 @@ def test_reusing_the_id_of_a_timed_out_call_does_not_apply_it_twice(host):
         Visits(host.worker, deadline=1.0).add()
     eventually(lambda: Visits(host.node).get() == 1)
     host.restart(forgets=True)
-    with pytest.raises(OutcomeUnknown, match="older than the results"), once(request):
-        Visits(host.worker).add()
+    with once(request):
+        assert Visits(host.worker).add() == 1
     assert Visits(host.node).get() == 1
 
 
@@ -182,27 +182,11 @@ def test_late_retry_of_queue_get_does_not_take_a_second_item(host, threads):
     applied = host.node._change_count("jobs")
     call = threads.submit(Jobs(host.worker, deadline=1.0).get, wait=None, lifetime=3_600.0)
     eventually(lambda: host.node._change_count("jobs") != applied)
-    eventually(lambda: host.worker.connection()._attempts.unresolved, what="the first attempt has timed out")
+    eventually(lambda: host.worker._client.connection()._attempts.unresolved, what="the first attempt has timed out")
     host.restart(forgets=True)
     with pytest.raises(OutcomeUnknown, match="older than the results"):
         call.result(PATIENT)
     assert Jobs(host.node).take().item == "second"
-
-
-def test_call_retried_against_a_version_0_5_node_is_applied_once(host, threads, monkeypatch):
-    host.lose_answers()
-    call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
-    eventually(lambda: Visits(host.node).get() == 1)
-    monkeypatch.setattr("raftcluster.server.call_server.MINOR", 4)
-    monkeypatch.setattr("raftcluster.server.call_server.split_id", lambda sent: (sent, None))
-    host.restart(forgets=False)
-    assert call.result(PATIENT) == 1
-
-
-def test_log_index_is_omitted_from_responses_to_old_workers(host, monkeypatch):
-    monkeypatch.setattr("raftcluster.calls.node_socket.MINOR", 4)
-    assert Visits(host.worker).add() == 1
-    assert host.worker.connection()._attempts.index == 0
 
 
 @pytest.mark.parametrize("refusal", [Removed, StorageFailed, Unavailable])

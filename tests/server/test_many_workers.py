@@ -84,7 +84,7 @@ def test_server_handles_a_thousand_workers(tmp_path: Path) -> None:
             ("check", CHECK, [VALUE]),
             ("config.get", {"key": "a/b"}, [VALUE]),
             ("config.log", {}, [ITEM, END]),
-            ("config.changed", {"prefix": "a/", "known": None}, [ITEM, ITEM, END]),
+            ("config.updates", {"prefix": "a/", "known": None}, [ITEM, ITEM, END]),
             ("config.set", {"key": "c", "value": 2}, [VALUE]),
         ]
         for number, (method, arguments, kinds) in enumerate(calls, 1):

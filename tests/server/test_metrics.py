@@ -155,22 +155,19 @@ def test_multiprocess_example_in_the_manual_serves_node_and_application_metrics(
     assert pages.count("raftcluster_term{") == pages.count("requests_total 1.0") == 2
 
 
-OWN_NAMES = ("apply_duration_seconds", "greylist_check_duration_seconds")
+@pytest.mark.parametrize("taken", ["apply_duration_seconds", "greylist_check_duration_seconds"])
+def test_extension_metric_cannot_replace_a_built_in_histogram(taken: str) -> None:
+    class OwnMetric(Extension):
+        name = "own"
 
+        def metrics(self) -> list[Metric]:
+            return [Metric(taken, "The application's own metric.", 7)]
 
-class OwnMetric(Extension):
-    name = "own"
-
-    def metrics(self) -> list[Metric]:
-        return [Metric(name, "The application's own metric.", 7) for name in OWN_NAMES]
-
-
-def test_extension_metric_overrides_a_built_in_histogram_of_the_same_name() -> None:
     with Cluster(1, replay=False, extensions=[OwnMetric]) as single:
-        registry = registry_of(single[0])
-        for name in OWN_NAMES:
-            assert value(registry, name) == 7
-            assert f"{name}_bucket" not in generate_latest(registry).decode()
+        page = generate_latest(registry_of(single[0])).decode()
+        assert f"{taken}_bucket" in page
+        assert "The application's own metric." not in page
+        eventually(lambda: taken in single[0].status()["alarms"].get("extension", ""))
 
 
 def test_up_metric_shows_whether_the_service_is_running(tmp_path: Path) -> None:

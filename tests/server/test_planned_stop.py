@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +11,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Node, NodeHealth, Rejected, Service, Unavailable, testing
-from raftcluster.consensus import messages
+from raftcluster.errors import TryAgain
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -100,10 +99,10 @@ def test_administrative_changes_are_blocked_while_a_host_is_stopped(
     away = two.nodes[1].name
     stop(two, 1)
     for name in (away, node.name):
-        with pytest.raises(Rejected, match=f"{away} has given up its vote for a stop, and the removal"):
+        with pytest.raises(TryAgain, match=f"{away} has given up its vote for a stop, and the removal"):
             node.members.remove(name)
-    with pytest.raises(Rejected, match="the tombstone needs both hosts"):
-        node.teardown.destroy(node.facts["cluster"], every_node=True)
+    with pytest.raises(TryAgain, match="the tombstone needs both hosts"):
+        node.destroy(node._facts["cluster"], every_node=True)
 
     before = node.members.get(away).generation
     with monkeypatch.context() as patch:
@@ -123,9 +122,9 @@ def test_role_changes_are_rejected_while_a_host_is_stopped() -> None:
         assert cluster[1].give_up_vote()
         cluster.stop(1)
         refusal = f"{away} has given up its vote for a stop, and a change of role needs both hosts"
-        with pytest.raises(Rejected, match=refusal):
+        with pytest.raises(TryAgain, match=refusal):
             staying.members.set_role(observer, "voter")
-        with pytest.raises(Rejected, match=refusal):
+        with pytest.raises(TryAgain, match=refusal):
             staying.members.set_role(away, "observer")
         assert staying.members.get(observer).role == "observer"
 
@@ -141,21 +140,21 @@ def test_observer_raises_an_alarm_when_only_one_voter_remains(tmp_path: Path, mo
         staying = cluster.nodes[0]
         away = cluster.nodes[1].name
         observer = cluster.nodes[2]
-        name = staying.facts["cluster"]
+        name = staying._facts["cluster"]
         stop(cluster, 1)
         monkeypatch.setattr(decisions, "ISOLATED_ALARM_DELAY", 0.001)
         eventually(lambda: {"one-copy", "member-down"} <= observer.status()["alarms"].keys())
         assert f"so {staying.name} has the only copy" in observer.status()["alarms"]["one-copy"]
         eventually(lambda: "alone" not in observer.status()["alarms"], what="the observer is in touch")
-    recovered = run(staying.directory.path, "recover", "--confirm", name)
+    recovered = run(staying._directory.path, "recover", "--confirm", name)
     assert f"raftcluster invite {away}, then" in recovered.stdout
     assert f"raftcluster invite {observer.name} --observer, then" in recovered.stdout
 
 
 @pytest.mark.parametrize("survivor", [0, 1], ids=["the only voter", "the host without a vote"])
 def test_two_node_cluster_can_be_recovered_after_losing_either_disk(two: Cluster, survivor: int) -> None:
-    paths = [two.nodes[number].directory.path for number in (0, 1)]
-    cluster = two.nodes[0].facts["cluster"]
+    paths = [two.nodes[number]._directory.path for number in (0, 1)]
+    cluster = two.nodes[0]._facts["cluster"]
     only_voter = two.nodes[0].name
     two.nodes[0].config.set("early", 1)
     stop(two, 1)
@@ -174,20 +173,6 @@ def test_two_node_cluster_can_be_recovered_after_losing_either_disk(two: Cluster
     node.config.set("after", 3)
 
 
-def test_stopping_node_stays_a_voter_if_its_peer_is_outdated(
-    two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    stop(two, 1)
-    monkeypatch.setattr(messages, "ADDED", tuple(each for each in messages.ADDED if each != planned_stop.MESSAGE))
-    monkeypatch.setattr(planned_stop.PlannedStop, "_send", lambda *_: None)
-    older = two.start(1)
-    assert voters(older) == 2
-    with caplog.at_level(logging.WARNING):
-        assert not two.nodes[0].give_up_vote()
-    assert f"is stopping with its vote, because {older.name} runs a version that cannot take over alone" in caplog.text
-    assert voters(older) == 2
-
-
 def test_graceful_shutdown_stops_waiting_if_the_peer_does_not_take_over(
     two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -199,7 +184,7 @@ def test_graceful_shutdown_stops_waiting_if_the_peer_does_not_take_over(
 
 def test_quarantined_mail_is_copied_to_a_peer_on_shutdown(two: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copies, "_GATHER_SECONDS", 0.5)  # Without the hand-over, the copy would come too late.
-    path = two.nodes[1].directory.path
+    path = two.nodes[1]._directory.path
     envelope = Envelope("a@example.net")
     envelope.rcpt("b@example.org")
     two.stop(0)
@@ -209,11 +194,11 @@ def test_quarantined_mail_is_copied_to_a_peer_on_shutdown(two: Cluster, monkeypa
         node = two.start(0, ready_seconds=0, quarantine=lmtp, release=("127.0.0.1", postfix.port))
         service = Service(path, policy=None, nameservers="none", quarantine=lmtp, give_up_vote=True, ready_seconds=30)
         with service:
-            assert service.node.keeper is not None
-            first = service.node.keeper.hold(envelope, b"Subject: first\r\n\r\nbody\r\n")
-        assert node.keeper is not None
-        assert first in node.keeper.store
-        second = node.keeper.hold(envelope, b"Subject: second\r\n\r\nbody\r\n")
+            assert service.node._mail.quarantine.held_mail is not None
+            first = service.node._mail.quarantine.held_mail.hold(envelope, b"Subject: first\r\n\r\nbody\r\n")
+        assert node._mail.quarantine.held_mail is not None
+        assert first in node._mail.quarantine.held_mail.store
+        second = node._mail.quarantine.held_mail.hold(envelope, b"Subject: second\r\n\r\nbody\r\n")
         for ident in (first, second):
             node.quarantine.release(ident, 1)
         assert len(postfix.taken) == 2

@@ -30,7 +30,7 @@ HOUR = 3600
 PUBLIC_FIELDS = {
     *("cluster", "root", "name", "instance", "accepts_changes"),
     *("product", "products", "version", "schema", "migrating", "migrated"),
-    *("protocol", "oldest", "kind", "messages", "streams", "pieces"),
+    *("protocol", "oldest", "kind", "messages", "streams"),
 }
 """The fields of a greeting. Anyone can read them, so the security page must cover each new one."""
 
@@ -49,14 +49,14 @@ def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
         node.maillog.write("quarantine", "Held", sender="logged@example.net")
         envelope = Envelope("held@example.net")
         envelope.rcpt("ann@example.org")
-        assert node.keeper is not None
-        node.keeper.hold(envelope, b"Subject: held subject\r\n\r\nheld body\r\n")
+        assert node._mail.quarantine.held_mail is not None
+        node._mail.quarantine.held_mail.hold(envelope, b"Subject: held subject\r\n\r\nheld body\r\n")
         yield service
 
 
 @pytest.fixture
 def web(service: Service) -> WebClient:
-    return WebClient(service.node.directory.path)
+    return WebClient(service.node._directory.path)
 
 
 def test_service_addresses_default_to_loopback() -> None:
@@ -67,7 +67,7 @@ def test_service_addresses_default_to_loopback() -> None:
 
 
 def test_greeting_to_an_unauthenticated_peer_contains_only_public_fields(service: Service) -> None:
-    with closing(dial_untrusted(service.node.mesh.address)) as stream:
+    with closing(dial_untrusted(service.node._mesh.address)) as stream:
         assert stream.greeting.keys() <= PUBLIC_FIELDS
 
 
@@ -75,8 +75,8 @@ def test_unauthenticated_peer_cannot_inject_control_characters_into_the_log(
     service: Service, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = service.node
-    request = Keystore(node.directory, node.cluster_id, node.id).request(1)
-    with closing(dial_any_cluster(node.mesh.address, "")) as stream:
+    request = Keystore(node._directory, node.cluster_id, node.id).request(1)
+    with closing(dial_any_cluster(node._mesh.address, "")) as stream:
         stream.receive()
         stream.send({"returning": "a\nforged\x1b[2J", "nonce": bytes(16), "time": 0, "request": request, "proofs": []})
         assert stream.receive()["refused"] == "no-member"
@@ -88,7 +88,7 @@ def test_tokens_have_the_documented_default_lifetimes(service: Service, web: Web
     def in_hours(expires: float) -> int:
         return round((expires - time.time()) / HOUR)
 
-    assert run(service.node.directory.path, "invite", "mx1").returncode == 0
+    assert run(service.node._directory.path, "invite", "mx1").returncode == 0
     (invitation,) = service.node.tokens.list()
     assert in_hours(invitation.expires / 1000) == 1
     assert in_hours(web.control.web_token()["expires"]) == 12
@@ -123,11 +123,11 @@ def test_status_page_token_is_valid_only_on_the_issuing_node(tmp_path: Path) -> 
             assert tokens.scope_of(token, tokens.secret(cluster.nodes[1]), time.time()) is None
 
 
-@pytest.mark.parametrize("options", [[], ["--with-mail"]], ids=["without mail", "with mail"])
+@pytest.mark.parametrize("options", [["--without-mail"], []], ids=["without mail", "with mail"])
 def test_backup_contains_only_the_documented_data(
     service: Service, web: WebClient, tmp_path: Path, options: list[str]
 ) -> None:
-    directory = service.node.directory.path
+    directory = service.node._directory.path
     link = web.control.web_token(desk="Ann")["token"]
     file = tmp_path / "backup"
     assert run(directory, "backup", *options, str(file)).returncode == 0
@@ -135,6 +135,6 @@ def test_backup_contains_only_the_documented_data(
     content = file.read_bytes()
     for included in (b"waiting@example.net", b"former value", b"current value", b"held@example.net", b"held subject"):
         assert included in content
-    assert (b"held body" in content) == bool(options)
+    assert (b"held body" in content) == (not options)
     for excluded in (b"logged@example.net", b"PRIVATE KEY", tokens.secret(service.node), link[-20:].encode()):
         assert excluded not in content

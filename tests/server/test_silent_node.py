@@ -76,14 +76,14 @@ def test_calls_to_an_unresponsive_node_time_out_by_default(server, worker, monke
             lambda: worker.config.rollback(0),
             lambda: asyncio.run(worker.config.arollback(0)),
             lambda: worker.greylist.correspondents.add([("ben@example.org", "anna@example.net")]),
-            lambda: worker.greylist.records.acts(),
+            lambda: worker.greylist.records._internals.acts(),
         ):
             with assert_returns_promptly(), pytest.raises((Unavailable, OutcomeUnknown)):
                 call()
 
 
 def test_all_fast_calls_have_a_default_deadline():
-    calls = Client("unused")._calls.values()
+    calls = Client("unused")._client._calls.values()
     without = {call.name for call in calls if call.workers and call.seconds is None and not call.is_stream}
     get_one_when_made = "check config.delete config.set config.transact greylist.check_many"
     ask_the_node_first = "config.rollback greylist.correspondents.add"
@@ -131,13 +131,13 @@ def test_worker_propagates_its_deadline_for_large_writes(server, monkeypatch, ti
     monkeypatch.setattr("raftcluster.calls.preparation.time", SimpleNamespace(monotonic=lambda: 0.0))
     with Worker(server.path, timeout=timeout) as worker:
         calls = {}
-        outgoing = worker.outgoing
+        outgoing = worker._client.outgoing
 
         def record(method, arguments, id):
             calls[method] = outgoing(method, arguments, id)
             return calls[method]
 
-        monkeypatch.setattr(worker, "outgoing", record)
+        monkeypatch.setattr(worker._client, "outgoing", record)
         worker.config.set("large", bytes(1_000_000))
     call = calls["config.set"]
     assert call.patience == call.seconds == pytest.approx(timeout or default_deadline(1_000_000), rel=0.1)

@@ -38,7 +38,7 @@ def join(cluster, number, **role):
     name = f"mx{number}"
     token = first.members.invite(name, **role)
     listen = ("127.0.0.1", free_ports(1)[0])
-    join_with_retries(cluster.path(number), address=first.mesh.address, token=token, node=name, listen=listen)
+    join_with_retries(cluster.path(number), address=first._mesh.address, token=token, node=name, listen=listen)
     return service_of(cluster, number)
 
 

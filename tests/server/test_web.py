@@ -53,7 +53,7 @@ def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
 
 @pytest.fixture
 def web(service: Service) -> WebClient:
-    return WebClient(service.node.directory.path)
+    return WebClient(service.node._directory.path)
 
 
 def ask(web: WebClient, sender: str) -> str:
@@ -121,7 +121,7 @@ def test_arbitrary_text_is_not_a_valid_token(text: str) -> None:
 
 
 def test_printed_login_link_works_until_revoked(service: Service, web: WebClient) -> None:
-    command = ["-C", str(service.node.directory.path), "web"]
+    command = ["-C", str(service.node._directory.path), "web"]
     url, token = CliRunner().invoke(main, [*command, "token"]).stdout.strip().split("#token=")
     assert (url, web.get("/overview", token)[0]) == (web.url, 200)
     assert CliRunner().invoke(main, [*command, "revoke"]).exit_code == 0
@@ -232,14 +232,11 @@ def test_single_web_server_reports_the_state_of_the_whole_cluster(tmp_path: Path
             assert (row["sender"], row["reason"], row["node"]) == ("a@example.net", "new", "mx1")
             assert [with_certificate_of(cluster.path(n)).get("/metrics")[0] for n in (0, 1)] == [200, 200]
             with pytest.raises(OSError):
-                with_certificate_of(service.node.directory.path).get("/metrics")
+                with_certificate_of(service.node._directory.path).get("/metrics")
             first.node.greylist.configure({"privacy": True}, deadline=30)
             assert first.node.overview()["waiting"] is None
 
-            other.mesh.describe({"streams": []})
-            for node, peer in ((other, first.node), (first.node, other)):
-                node.mesh.relink([peer.id])
-            eventually(lambda: states() == ["up", "older"])
+            eventually(lambda: states() == ["up", "up"])
             cluster.stop(1)
             eventually(lambda: web.get("/ready") == (503, "not ready: no leader\n"))
             eventually(lambda: states() == ["up", "unlinked"])

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from raftcluster import Service
 from raftcluster.cli.main import main
-from raftcluster.errors import Rejected
+from raftcluster.errors import Refusal, Rejected
 from tests.support.children import Child
 from tests.support.helpers import eventually
 from tests.support.visits import SCRIPT, Visits, founded_without_mail
@@ -72,7 +72,7 @@ def test_pages_and_metrics_do_not_mention_mail(web: WebClient) -> None:
 
 
 def test_help_desk_tokens_are_not_issued_when_mail_is_disabled(web: WebClient, tmp_path: Path) -> None:
-    with pytest.raises(Rejected, match="cluster shop was created without mail, so it has no help desk"):
+    with pytest.raises(Refusal, match="cluster shop was created without mail, so it has no help desk"):
         web.control.web_token(desk="ann")
     result = CliRunner().invoke(main, ["-C", str(tmp_path), "web", "token", "--desk", "ann"])
     assert result.exit_code == Rejected.exit_code

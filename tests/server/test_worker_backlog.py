@@ -40,16 +40,14 @@ def worker(tmp_path, monkeypatch):
 
 
 @contextmanager
-def serving(node, worker, **facts):
+def serving(node, worker):
     with closing(WorkerServer(node, worker.path)) as server:
-        own_facts = server.facts
-        server.facts = lambda: own_facts() | facts
         server.start()
         yield server
 
 
 def wait_until_delivered(worker):
-    eventually(lambda: WorkerBacklog.of(worker.connection())._thread is None)
+    eventually(lambda: WorkerBacklog.of(worker._client.connection())._thread is None)
 
 
 def write(worker, count):
@@ -63,7 +61,7 @@ def logged(node):
 
 
 def greylist_of(node):
-    return next(each for each in node.extensions if isinstance(each, GreylistExtension))
+    return next(each for each in node._extensions if isinstance(each, GreylistExtension))
 
 
 def metric(node, name):
@@ -71,12 +69,9 @@ def metric(node, name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("facts", [{}, {"minor": 4}], ids=["this release", "0.5"])
-def test_pausing_the_node_does_not_lose_or_duplicate_mail_log_entries(node, worker, monkeypatch, facts):
-    with serving(node, worker, **facts) as server:
+def test_pausing_the_node_does_not_lose_or_duplicate_mail_log_entries(node, worker, monkeypatch):
+    with serving(node, worker) as server:
         eventually(lambda: worker.config.keys() == [])
-        if facts:  # That release executes each repetition.
-            monkeypatch.setattr("raftcluster.internal.retries.recent_requests.RecentRequests.admit", lambda self: True)
         with paused(server), monkeypatch.context() as hurried:
             hurried.setattr(limits, "CALL_SECONDS", 0.2)
             write(worker, 100)
@@ -101,7 +96,9 @@ def test_log_entry_written_in_a_callback_reaches_the_node(node, worker):
     worker.greylist.submit(lambda *_: (write(worker, 1), written.set()), **MAIL)
     assert written.wait(60)
     eventually(
-        lambda: any(each.call.name == "maillog.write" for each in WorkerBacklog.of(worker.connection())._calls.copy())
+        lambda: any(
+            each.call.name == "maillog.write" for each in WorkerBacklog.of(worker._client.connection())._calls.copy()
+        )
     )
     with serving(node, worker):
         wait_until_delivered(worker)
@@ -129,7 +126,7 @@ def test_worker_flushes_its_backlog_on_close(node, worker, monkeypatch):
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_forked_child_does_not_inherit_the_backlog(worker):
     write(worker, 5)
-    backlog = WorkerBacklog.of(worker.connection())
+    backlog = WorkerBacklog.of(worker._client.connection())
     if (child := os.fork()) == 0:
         forks.notice()
         os._exit(len(backlog._calls))
@@ -145,30 +142,23 @@ def test_metrics_include_checks_made_while_the_worker_was_disconnected(node, wor
     assert metric(node, "degraded_checks_total") == 3
     assert metric(node, "checks_total")["pass", "not-running"] == 3
     assert metric(node, "checks_total")["pass", "authenticated"] == 1
-    assert node.extensions.check_counts().degraded == 3
+    assert node._extensions.check_counts().degraded == 3
 
 
 def test_checks_made_while_the_node_was_down_do_not_trigger_alarms(worker):
     worker.greylist.check_many([Mail(**MAIL)] * 50)
-    eventually(lambda: WorkerBacklog.of(worker.connection())._calls)
+    eventually(lambda: WorkerBacklog.of(worker._client.connection())._calls)
     with Cluster(1, replay=False) as cluster, serving(cluster[0], worker):
         wait_until_delivered(worker)
         assert metric(cluster[0], "degraded_checks_total") == 50
-        assert cluster[0].extensions.check_counts().degraded == 0
-
-
-def test_verdict_counts_are_not_sent_to_an_older_node(node, worker):
-    worker.greylist.check(**MAIL)
-    with serving(node, worker, minor=4):
-        wait_until_delivered(worker)
-    assert metric(node, "degraded_checks_total") == 0
+        assert cluster[0]._extensions.check_counts().degraded == 0
 
 
 def test_statistics_sent_twice_by_a_worker_are_counted_once(node, worker):
     reports = {"greylist.count_undecided": [["pass", "unheard-of", True, 7]], "maillog.count_dropped": [[7]]}
     with serving(node, worker), Worker(worker.path, timeout=60) as patient:
         for call, counts in [*reports.items()] * 2:
-            patient.request(call, {"counts": counts, "since": time.time()}, bytes(16))
+            patient._client.request(call, {"counts": counts, "since": time.time()}, bytes(16))
     assert metric(node, "checks_total")["pass", "unavailable"] == 7
     assert node.maillog.status()["dropped"] == 7
 

@@ -22,7 +22,7 @@ from raftcluster.internal.throttling.deadline_queue import MIN_IN_FLIGHT
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS
-from raftcluster.server import call_server, client_connection
+from raftcluster.server import client_connection
 from tests.support.held_node import HeldNode
 from tests.support.helpers import SEED, eventually
 from tests.support.local_node import LocalNode
@@ -31,7 +31,6 @@ from tests.support.raw_client import RawClient
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 PATIENT = 60.0
-MINOR_0_9 = 7
 CHECK_MANY = "greylist.check_many"
 MAIL = Mail(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
 EXEMPT = MAIL._replace(spf_pass=True)
@@ -43,20 +42,16 @@ class Address(StrEnum):
 
 
 class Server(WorkerServer):
-    """A started server that reports the release `minor`, and counts the requests by name."""
+    """A started server that counts the requests by name."""
 
-    def __init__(self, node, path, minor=call_server.MINOR):
+    def __init__(self, node, path):
         super().__init__(node, path)
-        self.minor = minor
         self.requests = Counter()
         self.start()
 
-    def facts(self):
-        return {**super().facts(), "minor": self.minor}
-
-    def asked(self, connection, message):
+    def _on_request(self, connection, message):
         self.requests[message.method] += 1
-        super().asked(connection, message)
+        super()._on_request(connection, message)
 
 
 @pytest.fixture
@@ -73,7 +68,7 @@ def serve(stack, tmp_path):
 @pytest.fixture
 def node(stack):
     node = HeldNode()
-    stack.callback(node.greylist.close)
+    stack.callback(node.greylist._close)
     return node
 
 
@@ -139,16 +134,15 @@ def random_mail(random):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("minor", [call_server.MINOR, MINOR_0_9])
 @pytest.mark.parametrize("text", ["Later", "Later, %r"])
-def test_worker_and_node_give_and_log_the_same_verdicts_for_random_lists(serve, stack, check_many, minor, text):
+def test_worker_and_node_give_and_log_the_same_verdicts_for_random_lists(serve, stack, check_many, text):
     random = Random(SEED)
     nodes = reference, served = LocalNode(), LocalNode()
     logs = [], []
     for node, log in zip(nodes, logs, strict=True):
         node.greylist.configure({"text": text, "auto_allow": 0})
         node.greylist.decided = lambda *entry, log=log: log.append(entry)
-    worker = stack.enter_context(Worker(serve(served, minor=minor).path))
+    worker = stack.enter_context(Worker(serve(served).path))
     reasons = set()
     for count in (1, 2, 300, LIST_ITEMS, LIST_ITEMS + 1, 7, LIST_IN_FLIGHT + 1):
         batch = [random_mail(random) for _ in range(count)]
@@ -211,18 +205,17 @@ def test_list_larger_than_a_frame_degrades_only_a_mail_that_is_too_large_by_itse
     large, too_large = (MAIL._replace(helo="x" * (limits.REQUEST_FRAME_BYTES // part)) for part in (2, 1))
     verdicts = check_many(worker, [large, too_large, EXEMPT, large])
     assert [each.reason for each in verdicts] == ["new", FrameError.code, "spf", "new"]
-    assert worker.connection()._shared.pending == 0
+    assert worker._client.connection()._shared.pending == 0
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("minor", [call_server.MINOR, MINOR_0_9])
 def test_only_unanswered_mails_are_repeated_after_a_restart(
-    node, server, serve, worker, check_many, in_thread, answered, minor
+    node, server, serve, worker, check_many, in_thread, answered
 ):
     result = in_thread(check_many, worker, [MAIL, EXEMPT, *mails(2)])
     eventually(lambda: len(node.commands) == 3 and answered)
     server.close()
-    restarted = serve(LocalNode(), minor=minor)
+    restarted = serve(LocalNode())
     assert [each.reason for each in result.result(PATIENT)] == ["new", "spf", "new", "new"]
     assert restarted.stats()["checks"] == 3
 
@@ -294,12 +287,12 @@ def test_unanswered_mails_of_a_list_count_toward_the_workers_limit(node, worker,
     assert asyncio.run(worker.acall("config.keys")) == []
     node.resume()
     assert not any(each.degraded for each in result.result(PATIENT))
-    assert worker.connection()._shared.pending == worker.connection()._shared.room.in_flight == 0
+    assert worker._client.connection()._shared.pending == worker._client.connection()._shared.room.in_flight == 0
 
 
 @pytest.mark.slow
 def test_list_is_admitted_whole_although_the_limit_is_low(node, worker, in_thread):
-    worker.connection()._shared.room._limit = MIN_IN_FLIGHT  # As after an overload.
+    worker._client.connection()._shared.room._limit = MIN_IN_FLIGHT  # As after an overload.
     result = in_thread(asyncio.run, worker.greylist.acheck_many(mails(2 * LIST_ITEMS), deadline=PATIENT))
     eventually(lambda: len(node.commands) == 2 * LIST_ITEMS)
     node.resume()

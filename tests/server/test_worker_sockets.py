@@ -16,7 +16,6 @@ import pytest
 from raftcluster import Client, Mail, NotRunning, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.calls import socket_pool
 from raftcluster.calls.node_socket import NodeSocket
-from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist import worker as worker_greylist
@@ -109,7 +108,7 @@ def scarce_descriptors(monkeypatch):
 @pytest.mark.usefixtures("scarce_descriptors")
 def test_600_threads_share_a_few_sockets_when_file_descriptors_are_scarce(node, worker, monkeypatch):
     worker.about()
-    worker.connection()._pool.close_idle()
+    worker._client.connection()._pool.close_idle()
     worker.config.keys()  # The pool learns from this call's new socket that descriptors are scarce.
     connects = []
     connect = NodeSocket.connect
@@ -141,7 +140,8 @@ def test_callers_queue_for_a_socket_when_descriptors_and_threads_are_exhausted(n
         on_verdict = held.get(timeout=60)
         second = pool.submit(worker.config.keys)
         eventually(
-            lambda: worker.connection()._pool._waiters, what="the second thread waits for the first one's socket"
+            lambda: worker._client.connection()._pool._waiters,
+            what="the second thread waits for the first one's socket",
         )
         on_verdict(expected, None)
         assert [first.result(60), second.result(60)] == [expected, []]
@@ -209,22 +209,6 @@ def test_worker_keeps_using_its_socket_when_new_connections_fail(node, server, w
 
 
 @pytest.mark.slow
-def test_worker_falls_back_to_one_socket_with_an_older_node(node, tmp_path):
-    class Released(WorkerServer):
-        def facts(self):
-            return {**super().facts(), "minor": 3}
-
-    server = Released(node, tmp_path / "released.sock")
-    server.start()
-    with Worker(server.path) as worker:
-        check_in_threads(worker, 200)
-        eventually(lambda: server.stats()["connections"] == 1)
-        with pytest.raises(FrameError, match=f"at most {limits.WORKER_FRAME_BYTES}"):
-            worker.call("config.get", key="x" * limits.WORKER_FRAME_BYTES)
-    server.close()
-
-
-@pytest.mark.slow
 def test_garbage_collected_worker_disconnects_and_stops_its_thread(server):
     before = worker_threads()
     for _ in range(10):
@@ -286,7 +270,7 @@ def test_write_after_server_shutdown_raises_not_running(server, worker):
 def test_worker_uses_the_last_known_settings_while_its_node_is_down(node, server, worker):
     worker.about()
     node.greylist.configure({"delay": 240})
-    eventually(lambda: server.about["without"][1] == 240)
+    eventually(lambda: server._about["without"][1] == 240)
     server.close()
     assert worker.greylist.check(**MAIL, deadline=0.3).seconds_left == 240
 

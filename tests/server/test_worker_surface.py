@@ -20,19 +20,19 @@ from raftcluster.notifications.remote import RemoteNotifications
 
 
 @pytest.mark.parametrize(
-    ("local", "remote", "with_types_or_callbacks", "internal"),
+    ("local", "remote", "with_types_or_callbacks"),
     [
-        (Config, RemoteConfig, "register aregister load aload apply", "close troubles"),
-        (LocalConfig, RemoteLocal, "guard", "values"),
-        (Greylist, WorkerGreylist, "", "close known_settings preload troubles"),
-        (GreylistLists, RemoteLists, "", "due index refresh rule ruling speak use_delimiters"),
-        (Records, RemoteRecords, "", ""),
-        (Notifications, RemoteNotifications, "", "close"),
-        (Quarantine, RemoteQuarantine, "attach", "close"),
+        (Config, RemoteConfig, "register aregister load aload apply"),
+        (LocalConfig, RemoteLocal, ""),
+        (Greylist, WorkerGreylist, "preload"),
+        (GreylistLists, RemoteLists, ""),
+        (Records, RemoteRecords, ""),
+        (Notifications, RemoteNotifications, ""),
+        (Quarantine, RemoteQuarantine, "attach"),
     ],
 )
 def test_worker_exposes_the_node_api_except_for_local_only_methods(
-    local: type, remote: type, with_types_or_callbacks: str, internal: str
+    local: type, remote: type, with_types_or_callbacks: str
 ) -> None:
     missing = {name for name in dir(local) if not name.startswith("_") and not hasattr(remote, name)}
-    assert missing == {*with_types_or_callbacks.split(), *internal.split()}
+    assert missing == set(with_types_or_callbacks.split())

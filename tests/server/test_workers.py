@@ -19,7 +19,6 @@ from raftcluster.assembly.worker import Worker
 from raftcluster.calls import protocol
 from raftcluster.errors import (
     AddressInUse,
-    FrameError,
     MissingPrivilege,
     NotRunning,
     OutcomeUnknown,
@@ -84,10 +83,10 @@ def test_server_starts_even_if_the_node_is_initially_busy(node: LocalNode, tmp_p
     timeouts = [Unavailable("the node did not answer in time")] * (call_server.START_RETRIES + 3)
 
     class AtBusyNode(WorkerServer):
-        def facts(self) -> dict[str, Any]:
+        def _facts(self) -> dict[str, Any]:
             if timeouts:
                 raise timeouts.pop()
-            return super().facts()
+            return super()._facts()
 
     with pytest.raises(Unavailable, match="in time"):
         AtBusyNode(node, tmp_path / "stuck.sock").start()
@@ -95,7 +94,7 @@ def test_server_starts_even_if_the_node_is_initially_busy(node: LocalNode, tmp_p
     server = AtBusyNode(node, tmp_path / "busy.sock")
     server.start()
     server.close()
-    assert server.about["text"] == node.greylist.settings().text
+    assert server._about["text"] == node.greylist.settings().text
 
 
 def test_worker_is_identified_by_its_unix_user_id(node: LocalNode, tmp_path: Path) -> None:
@@ -200,8 +199,6 @@ def test_worker_holds_a_lease_exclusively(node: LocalNode, worker: Worker) -> No
             raise AssertionError("two have it")
     with node.lease("job"):
         pass
-    with pytest.raises(Rejected, match="no such table"):
-        worker.call("lease.get", table="x", key=b"", consistency="local")
 
 
 def test_worker_quarantines_and_releases_a_message(node: LocalNode, worker: Worker) -> None:
@@ -261,9 +258,9 @@ def test_built_in_state_machines_reject_raw_commands_from_workers(worker: Worker
 
 
 def test_worker_rejects_unserializable_arguments_locally(worker: Worker) -> None:
-    with pytest.raises(FrameError, match="not serializable"):
+    with pytest.raises(Rejected, match="not serializable"):
         worker.config.set("a", object())
-    with pytest.raises(FrameError, match="a frame has at most"):
+    with pytest.raises(Rejected, match="a frame has at most"):
         worker.config.set("a", "x" * limits.REQUEST_FRAME_BYTES)
     with pytest.raises(Rejected, match=r"config\.get"):
         worker.call("config.get", name="x")
@@ -358,12 +355,12 @@ def test_notification_consumer_resumes_where_it_left_off(node: LocalNode, server
     for number in range(5):
         node.notifications.publish("info", str(number))
     seen = list[str]()
-    stream = worker.notifications.follow(consumer="pager")
+    stream = worker.notifications.subscribe(consumer="pager")
     seen += [next(stream)["text"], next(stream)["text"]]
     hang_up(server)
     seen += [next(stream)["text"], next(stream)["text"]]
     stream.close()
-    again = worker.notifications.follow(consumer="pager")
+    again = worker.notifications.subscribe(consumer="pager")
     seen += [next(again)["text"], next(again)["text"]]
     assert seen == ["0", "1", "2", "3", "3", "4"], "what was handed out last was not handled"
 
@@ -384,7 +381,7 @@ def test_greylist_checks_use_the_last_known_settings_while_the_node_is_down(node
     server.start()
     with Worker(server.path, patience=0.3) as worker:
         node.greylist.configure({"on_unavailable": "defer", "delay": 240})
-        eventually(lambda: worker.connection().wait_about(60)["without"][:2] == ["defer", 240])
+        eventually(lambda: worker._client.connection().wait_about(60)["without"][:2] == ["defer", 240])
         server.close()
         verdict = worker.greylist.check(**MAIL, deadline=0.2)
         assert (verdict.action, verdict.degraded, verdict.seconds_left) == ("defer", True, 240)
@@ -402,7 +399,6 @@ def test_calls_fail_when_the_node_is_not_running(tmp_path: Path) -> None:
             with pytest.raises(NotRunning, match=r"none\.sock") as raised:
                 call()
             assert isinstance(raised.value, Unavailable), "a loop that retries catches it"
-            assert isinstance(raised.value, Refusal), "so does a handler that was written for release 0.2"
             assert (raised.value.code, raised.value.exit_code) == ("not-running", 7)
     with pytest.raises(Unavailable, match="closed"):
         worker.config.keys()

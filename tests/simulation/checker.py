@@ -314,7 +314,7 @@ class Checker:
         elif machine == "lease":
             self.leases.on_commit(command, result, stamp, (index, self._applying))
         elif machine == "notifications":
-            self.notifications.on_commit(command, result, stamp)
+            self.notifications.on_commit(command, result, stamp, escalates=self.reference.has_safe_defaults)
         elif machine == "lists":
             self.lists.on_commit(command, result, stamp)
         elif machine == "quarantine":

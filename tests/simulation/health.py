@@ -37,6 +37,10 @@ class _Monitor:
 
     def health(self) -> NodeHealth:
         sample = self._sample()
+        # The peers' reports are only signs of life, so each process must find its own faults.
+        for peer in sample.links:
+            silent = AlarmTracker(peer, peer, self.replica.ports.now(), has_command=False)
+            self._tracker.receive(self.replica.ports.now(), silent.message(sample.name))
         self._tracker.step(self.replica.ports.now(), sample)
         linked = {sample.name, *sample.links}
         status = {
@@ -48,6 +52,7 @@ class _Monitor:
             "storage": self.replica.health,
             "failure": None,
             "state_age": None if math.isinf(sample.state_age) else sample.state_age,
+            "alarms_age": 0.0,
             "cluster_alarms": [each.to_value() for each in self._tracker.shown.values()],
         }
         return NodeHealth.from_status(cast(NodeStatus, status))
@@ -62,7 +67,6 @@ class _Monitor:
             voters=voters,
             leader=replica.engine.leader if replica.has_leader else None,
             links=dict.fromkeys(linked, ROUND_TRIP_SECONDS),
-            older=linked,  # No reports are exchanged, so each process must find its own faults.
             commit_index=replica.engine.commit_index,
             indexes={**match_indexes(replica), replica.me: replica.engine.applied},
             state_age=self._state_age.measure(replica),

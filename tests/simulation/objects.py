@@ -39,7 +39,7 @@ class _Host:
     """The node of one call. Without an `answer`, a result as the log keeps it, it raises `_RequestCaptured`."""
 
     def __init__(self, answer: list[Any] | None = None) -> None:
-        self.objects, self._answer = self, answer
+        self._objects, self._answer = self, answer
 
     def propose(self, machine: str, command: Value, **_: Any) -> Value:
         if self._answer is None:

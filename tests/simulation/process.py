@@ -175,7 +175,6 @@ class Process:
             self.checker.violate("empty disk", f"{self.name} takes part again under its old id")
         if self.options.copy_seconds:  # Other runs keep the log for no member, so that they have many snapshots.
             self.replica.retention.set_members(self.founders)
-            self.replica.retention.can_send = lambda peer, kind: True
         if self.reconciler is not None:
             self.reconciler.started()
         if self.make_planned_stop is not None:

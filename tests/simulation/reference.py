@@ -15,7 +15,9 @@ from typing import Any, Final
 
 from raftcluster import codec
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.errors import FrameError, Rejected
+from raftcluster.errors import FrameError
+from raftcluster.internal.error_classes import REFUSALS
+from raftcluster.internal.machines.confinement import Confinement
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.storage.ports import Entry
 
@@ -101,6 +103,7 @@ class Reference:
         self._recent: dict[bytes, list[list[Any]]] = {}
         """Id -> results, one a command."""
         self._floor = 0
+        self._confinement = Confinement(is_read=False)
         self.entries: list[Entry] = [(b"", 0, 0), (b"", 1, 0)]
         self.digests = [0, 0]
         self.stamps = [0, 0]
@@ -111,6 +114,11 @@ class Reference:
     @property
     def head(self) -> int:
         return len(self.entries) - 1
+
+    @property
+    def has_safe_defaults(self) -> bool:
+        """Whether that feature was enabled before the entry that is being applied."""
+        return self._confinement.has_safe_defaults
 
     def view(self, machine: str) -> ReadTables:
         """A machine's tables, as of now."""
@@ -126,7 +134,9 @@ class Reference:
             voters = voters | {node} if action == "add" else voters - {node}
         elif command[:1] == b"\x00":
             stamp = max(stamp, int.from_bytes(command[1:9], "big"))
-            change = self._apply_operations(index, unpack(command[9:]), stamp)
+            self._confinement.has_safe_defaults = self._is_enabled("raftcluster.safe-defaults")
+            with self._confinement:
+                change = self._apply_operations(index, unpack(command[9:]), stamp)
         self.entries.append(entry)
         self.digests.append((self.digests[-1] + change) & MASK)
         self.stamps.append(stamp)
@@ -158,14 +168,16 @@ class Reference:
             change += self._remember(index, new)
         return change
 
+    def _is_enabled(self, feature: str) -> bool:
+        return feature in unpack(self.tables.get("cluster.facts", {}).get(b"enabled", pack([])))
+
     def _with_one_id(self, operations: list[bytes]) -> list[Any]:
         """Decode the operations, and split those with an id per command if an earlier entry has enabled that."""
-        enabled = self.tables.get("cluster.facts", {}).get(b"enabled", pack([]))
         found = []
         for machine, ident, submit_index, commands in map(unpack, operations):
             if len(ident) == 16:
                 found.append((machine, ident, submit_index, commands))
-            elif "raftcluster.id-per-command" in unpack(enabled):
+            elif self._is_enabled("raftcluster.id-per-command"):
                 found += [(machine, ident[16 * n :][:16], submit_index, [each]) for n, each in enumerate(commands)]
         return found
 
@@ -173,7 +185,7 @@ class Reference:
         view = self._views[name]
         try:
             result = [DONE, self._machines[name].apply(command, view, stamp)]
-        except Rejected as error:
+        except REFUSALS as error:
             view.rollback()
             return [REJECTED, error.code, error.message, error.subject, error.remedy], 0
         except Exception as error:  # noqa: BLE001 - any failure of a machine is a result

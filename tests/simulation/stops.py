@@ -41,7 +41,7 @@ class Stops:
         self._away: dict[str, int] = {}
         """Maps each process that has stopped without its vote to its incarnation then."""
         for process in processes.values():
-            process.make_planned_stop = lambda replica: PlannedStop(replica, lambda peer: True, disabled)
+            process.make_planned_stop = lambda replica: PlannedStop(replica, disabled)
         self._poll()
 
     def begin(self, kind: str) -> None:

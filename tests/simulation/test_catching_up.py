@@ -23,13 +23,12 @@ def commit(cluster, count, members=TWO):
             cluster.compact(member)
 
 
-def without_n3(*, is_released=False, **bounds):
-    """Return a cluster that n1 leads, and in which n3 has missed 30 entries. A released n3 tells no position."""
+def without_n3(**bounds):
+    """Return a cluster that n1 leads, and in which n3 has missed 30 entries."""
     cluster = GuardedCluster(THREE, keep_entries=2)
-    for name, node in cluster.nodes.items():
+    for node in cluster.nodes.values():
         node.bounds = replace(node.bounds, **bounds)
         node.retention.set_members(THREE)
-        node.retention.can_send = lambda peer, kind, me=name: not (is_released and "n3" in (me, peer))
     cluster.elect("n1", ["n2"])
     commit(cluster, 20, THREE)
     assert all(len(node.journal) < 10 for node in cluster.nodes.values())
@@ -40,10 +39,9 @@ def without_n3(*, is_released=False, **bounds):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize(("leader", "voter"), [TWO, TWO[::-1]])
-def test_reconnected_member_catches_up_without_a_snapshot(leader, voter, is_released):
-    cluster = without_n3(is_released=is_released)
+def test_reconnected_member_catches_up_without_a_snapshot(leader, voter):
+    cluster = without_n3()
     cluster.nodes["n1"].leadership.transfer(leader)
     cluster.run_rounds(TWO)
     assert cluster.is_leader(leader)
@@ -87,9 +85,8 @@ def test_log_is_compacted_once_its_entries_are_no_longer_needed(cause):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_released", [False, True])
-def test_leader_sends_no_entries_to_a_member_during_its_snapshot_transfer(is_released):
-    cluster = without_n3(is_released=is_released, absent_seconds=0)
+def test_leader_sends_no_entries_to_a_member_during_its_snapshot_transfer():
+    cluster = without_n3(absent_seconds=0)
 
     # n3 returns, and starts to fetch a snapshot.
     cluster.connect("n1", "n3")

@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 
-from raftcluster.consensus import messages
 from raftcluster.consensus.placement import PASS_OVER_SECONDS, STEADY_SECONDS, Placement, PlacementPorts, Wishes
 from tests.simulation.light_cluster import LightCluster, LightNode
 from tests.simulation.scheduler import Scheduler
@@ -26,18 +25,8 @@ class PlacedNode(LightNode):
         super().start()
         sites = self.cluster
         self._round_trips = defaultdict(partial(deque, maxlen=300))
-        if self.name not in sites.released:
-            ports = PlacementPorts(self._distances, lambda: sites.wishes, str)
-            Placement(self.replica, self.dispatcher, ports, is_arbiter=self.name in sites.arbiters)
-
-    def link_up(self, host):
-        kinds = [kind for kind in messages.ADDED if kind != "prospect" or host not in self.cluster.released]
-        self.run(lambda: self.dispatcher.link_up(host, kinds))
-
-    def receive(self, peer, message, note):
-        if self.name in self.cluster.released:
-            assert message["type"] != "prospect"
-        super().receive(peer, message, note)
+        ports = PlacementPorts(self._distances, lambda: sites.wishes, str)
+        Placement(self.replica, self.dispatcher, ports, is_arbiter=self.name in sites.arbiters)
 
     def _distances(self):
         sites = self.cluster
@@ -50,14 +39,12 @@ class PlacedNode(LightNode):
 class TwoSiteCluster(LightCluster):
     """Begins with n1 as its leader. The nodes in `far` are at one site, and the others at a second one."""
 
-    def __init__(self, size=3, *, far=(), gap=FAR, jitter=0.0, arbiters=(), released=()):
+    def __init__(self, size=3, *, far=(), gap=FAR, jitter=0.0, arbiters=()):
         super().__init__(Scheduler("placement"), size, 1000, (), PlacedNode)
         self.far = far
         self.gap = gap
         self.jitter = jitter
         self.arbiters = arbiters
-        self.released = released
-        """These nodes behave as those of release 0.2, which have no placement."""
         self.busy = {}
         """Maps a node to the seconds by which it answers late, so that its peers measure too much."""
         self.wishes = Wishes()
@@ -126,8 +113,6 @@ def test_leadership_moves_to_the_site_with_the_most_voters(size, far):
         pytest.param({"far": ["n1"], "gap": 0.004}, id="a small gain"),
         pytest.param({"size": 2, "far": ["n1"]}, id="two hosts"),
         pytest.param({"size": 4, "far": ["n1", "n2"]}, id="two equal sites"),
-        pytest.param({"far": ["n1"], "released": ["n2", "n3"]}, id="near hosts of release 0.2"),
-        pytest.param({"far": ["n1"], "released": ["n1"]}, id="a leader of release 0.2"),
     ],
 )
 def test_leader_does_not_change_without_a_clearly_better_candidate(layout):
@@ -143,9 +128,8 @@ def test_slow_responses_from_a_busy_host_do_not_trigger_a_leader_change(busy):
     assert sites.leader_is_stable()
 
 
-@pytest.mark.parametrize("other", ["arbiters", "released"])
-def test_arbiter_or_outdated_node_is_not_chosen_as_leader(other):
-    sites = TwoSiteCluster(far=["n1"], **{other: ["n2"]})
+def test_arbiter_is_not_chosen_as_leader():
+    sites = TwoSiteCluster(far=["n1"], arbiters=["n2"])
     sites.prefer("n2")
     assert sites.wait_for_leader("n2", "n3")
     assert sites.leader() == "n3"

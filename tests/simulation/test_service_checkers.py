@@ -151,6 +151,7 @@ def test_notification_checker_accepts_a_valid_history() -> None:
     [
         ((publish("a"), [0, [3, True]], 9), "is published at 3 and at 1"),
         ((publish("d", "k"), [0, [3, True]], 9), "is open at 2 and published again"),
+        ((["publish", "error", "d", "k", None, 5_000, "n1"], [0, [2, False]], 9), "its key is open at None"),
         ((publish("d", "other"), [0, [2, False]], 9), "its key is open at None"),
         ((publish("d"), [0, [4, True]], 9), "position 4 follows 2"),
         ((publish("d"), [1, "full"], 9), "is refused"),

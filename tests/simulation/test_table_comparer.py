@@ -10,7 +10,7 @@ from raftcluster.consensus.operations import Operation
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.storage.ports import size_of
-from tests.simulation.damage import PATIENCE, TABLE, DamageableCluster, DamageableNode, copied
+from tests.simulation.damage import PATIENCE, TABLE, DamageableCluster, copied
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.simulation import simulate
 
@@ -150,16 +150,6 @@ def test_new_leader_resumes_the_table_scan():
     cluster.leader.crash()
     assert cluster.compare(2)
     assert cluster.leader.table_comparer._cursors[TABLE] > reached > cluster.old[50]
-
-
-def test_comparison_is_skipped_if_peers_do_not_support_it(monkeypatch):
-    monkeypatch.setattr(
-        DamageableNode, "link_up", lambda node, peer: node.run(lambda: node.dispatcher.link_up(peer, ()))
-    )
-    cluster = DamageableCluster(Scheduler(1), 3)
-    cluster.wait(2.0)
-    assert cluster.write(PATIENCE)
-    assert not any(node.table_comparer.rounds for node in cluster.running)
 
 
 @pytest.mark.parametrize(

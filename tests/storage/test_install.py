@@ -112,7 +112,7 @@ def test_snapshot_reader_fails_when_a_new_snapshot_is_installed(tmp_path: Path) 
 @pytest.mark.slow
 def test_reads_and_writes_stay_consistent_across_snapshot_installs(tmp_path: Path) -> None:
     """An install replaces the LMDB environment, so writers and readers must switch to the new handles."""
-    ending, troubles = threading.Event(), []
+    ending, problems = threading.Event(), []
 
     def read(store: LmdbTableStore) -> None:
         while not ending.is_set():
@@ -123,7 +123,7 @@ def test_reads_and_writes_stay_consistent_across_snapshot_installs(tmp_path: Pat
             except Unavailable:
                 continue
             if len(found) != 20_000 + 3_000 * (snapshot.index % 10):
-                troubles.append((snapshot.index, len(found)))
+                problems.append((snapshot.index, len(found)))
 
     with closing(LmdbTableStore(tmp_path)) as store:
         # Two threads keep checking that each snapshot has the number of rows that its index implies.
@@ -147,4 +147,4 @@ def test_reads_and_writes_stay_consistent_across_snapshot_installs(tmp_path: Pat
         ending.set()
         for reader in readers:
             reader.join()
-    assert troubles == []
+    assert problems == []

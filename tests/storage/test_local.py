@@ -23,15 +23,15 @@ def test_rows_are_durable_and_ordered(tmp_path: Path) -> None:
     assert store.get(b"a/1") == b"a/1"
     assert store.get(b"c") is None
     assert store.keys(b"a/") == [b"a/1", b"a/2"]
-    store.close()
-    store.close()
+    store._close()
+    store._close()
     with pytest.raises(Unavailable, match="closed"):
         store.get(b"a/1")
     again = LocalStore(tmp_path / "local")
     assert again.delete(b"a/1")
     assert not again.delete(b"a/1")
     assert again.keys(b"") == [b"a/2", b"b"]
-    again.close()
+    again._close()
 
 
 def test_many_rows_are_written_and_removed_in_one_transaction(tmp_path: Path) -> None:
@@ -44,18 +44,18 @@ def test_many_rows_are_written_and_removed_in_one_transaction(tmp_path: Path) ->
         store.write(wrong)
     assert store.keys(b"") == [b"a", b"b", b"c"], "all or none"
     store.write({b"a": None, b"b": b"4", b"never": None})
-    store.close()
+    store._close()
     again = LocalStore(tmp_path / "local")
     assert again.begun
     assert again.keys(b"") == [b"b", b"c"]
     assert again.get(b"b") == b"4"
-    again.close()
+    again._close()
 
 
 def test_unused_store_creates_no_files(tmp_path: Path) -> None:
     store = LocalStore(tmp_path / "local")
     assert not store.begun
-    store.close()
+    store._close()
     assert not (tmp_path / "local").exists()
 
 
@@ -63,7 +63,7 @@ def test_unused_store_creates_no_files(tmp_path: Path) -> None:
 def test_local_keys_are_not_written_to_replicated_storage(tmp_path: Path) -> None:
     """No byte of a key or value below `local/` is in the log, or in the tables that all nodes have."""
     path = tmp_path / "mx0"
-    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
+    raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     with Node.open(path) as node:
         node.config.set("shared/key-of-all", "value-of-all")
         node.config.local.set("local/schedule/nightly-scan", "three-o-clock")
@@ -89,4 +89,4 @@ def test_error_mentions_ulimit_when_address_space_runs_out(tmp_path: Path, monke
     store = LocalStore(tmp_path / "local")
     with pytest.raises(StorageFull, match="ulimit -v"):
         store.put(b"a", bytes(2 << 20))
-    store.close()
+    store._close()

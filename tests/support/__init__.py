@@ -10,6 +10,6 @@ A test takes the cheapest of these that can show its point:
 * `crashes.cluster.CrashingCluster` has processes that crash at failpoints.
 * `tests.chaos.cluster.ChaosCluster` gives each process a network namespace and a disk that can fail. It needs root.
 
-The example tests of earlier releases also run with these helpers (see tests/released/programs/own_tests.py), so the
+The example tests of the newest release also run with these helpers (see tests/released/programs/own_tests.py), so the
 names that they use, such as `Child.tell` and `gateways.started`, must stay.
 """

@@ -12,9 +12,9 @@ def recording_codes(function, codes):
     """Wrap `function`, so that the keys of each result are added to `codes`."""
 
     def call(*arguments):
-        troubles = function(*arguments)
-        codes.update(troubles)
-        return troubles
+        alarms = function(*arguments)
+        codes.update(alarms)
+        return alarms
 
     return call
 
@@ -25,8 +25,8 @@ def reported_codes():
     reported = set()
     free = set()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(CoreNode, "_troubles", recording_codes(CoreNode._troubles, reported))
-        patch.setattr(Reconciler, "troubles", recording_codes(Reconciler.troubles, free))
+        patch.setattr(CoreNode, "_read_alarms", recording_codes(CoreNode._read_alarms, reported))
+        patch.setattr(Reconciler, "alarms", recording_codes(Reconciler.alarms, free))
         patch.setattr(hook_answers, "alarms", recording_codes(hook_answers.alarms, free))
         yield reported, free
 

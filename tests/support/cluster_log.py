@@ -10,6 +10,7 @@ import pytest
 
 from raftcluster.codec import check_nesting, pack, unpack
 from raftcluster.errors import Rejected
+from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.records import Generation
 from raftcluster.membership.state.tables import ClusterView
@@ -118,15 +119,15 @@ class Log:
             before = dict(rows.rows)
             try:
                 outcomes.append(machine.apply(unpack(packed), rows, self.time))
-            except Rejected as error:
+            except REFUSALS as error:
                 rows.rows = before
                 outcomes.append(error)
         self.commands.append(packed)
         self.times.append(self.time)
         first, second = outcomes
         assert self.replicas[0][1].rows == self.replicas[1][1].rows, "equal commands, equal tables"
-        if isinstance(first, Rejected):
-            assert isinstance(second, Rejected)
+        if isinstance(first, REFUSALS):
+            assert isinstance(second, REFUSALS)
             assert (first.code, str(first)) == (second.code, str(second))
             raise first
         check_nesting(first)

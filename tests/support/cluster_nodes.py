@@ -182,7 +182,7 @@ class MembershipCluster:
         self.members, self.tokens = Members(founder.host), Tokens(founder.host)
         self.certs = Certs(founder.host, path, founder.admission, lambda: {"schema": SCHEMA})
         try:
-            eventually(lambda: self.view().facts is not None, what=f"the genesis: {founder.reconciler.troubles()}")
+            eventually(lambda: self.view().facts is not None, what=f"the genesis: {founder.reconciler.alarms()}")
         except BaseException:
             self.close()
             raise

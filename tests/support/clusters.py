@@ -10,7 +10,7 @@ from typing import Any
 import raftcluster
 from raftcluster import Migration, Node, testing
 from raftcluster.consensus.ports import Timing
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, TryAgain, Unavailable
 from raftcluster.machine import StateMachine
 from raftcluster.node.surroundings import Surroundings
 from tests.support.helpers import eventually, free_ports
@@ -27,6 +27,8 @@ def join_with_retries(path: Path, **how: Any) -> None:
     def attempt() -> bool:
         try:
             raftcluster.join(path, **how)
+        except TryAgain:  # The member has answered, so this is no timeout.
+            raise
         except (Unavailable, OutcomeUnknown):
             return False
         return True
@@ -46,12 +48,10 @@ class Cluster(testing.Cluster):
         directory: Path,
         size: int,
         machines: Callable[[], Sequence[StateMachine | Migration]] = list,
-        *,
-        lab: bool = True,
         **settings: Any,
     ) -> None:
         """`settings` are passed to every `Node.open`."""
-        self._make_machines, self._is_lab = machines, lab
+        self._make_machines = machines
         settings = {"timing": None, "nameservers": None, "outlet": None, **settings}
         super().__init__(size, directory=directory, replay=False, **settings)
         self.nodes, self.ports = self._nodes, self._ports
@@ -59,9 +59,6 @@ class Cluster(testing.Cluster):
 
     def _reserve_ports(self, count: int) -> list[int]:
         return free_ports(count)  # They stay claimed for nodes that a test opens after the cluster's end.
-
-    def _found(self, *, lab: bool = False) -> None:
-        super()._found(lab=self._is_lab)
 
     def _program(self, number: int) -> Sequence[StateMachine | Migration]:
         return self._make_machines()

@@ -13,7 +13,7 @@ from tests.support.program import FEATURE_TABLES, FEATURES
 
 
 def requested_features(node: Node) -> list[Feature]:
-    """Return the cluster's features, except the library's. The example tests of past releases import this, too."""
+    """Return the cluster's features, except the library's. The example tests of the newest release import this, too."""
     return [each for each in node.members.features() if each.name not in FEATURES]
 
 

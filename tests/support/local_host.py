@@ -14,6 +14,7 @@ from typing import TypeVar
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.internal.error_classes import REFUSALS, with_true_class
 from raftcluster.internal.host import Completion, Consistency
 from raftcluster.internal.retries.request_ids import request_id
 from raftcluster.machine import ReadTables, StateMachine
@@ -85,7 +86,6 @@ class MemoryRows:
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
-        self.closed = False
 
     def get(self, key: bytes) -> bytes | None:
         return self.rows.get(key)
@@ -110,9 +110,6 @@ class MemoryRows:
     def keys(self, prefix: bytes) -> list[bytes]:
         return sorted(key for key in self.rows.copy() if key.startswith(prefix))  # another thread may write
 
-    def close(self) -> None:
-        self.closed = True
-
 
 class LocalHost:
     """A `Host` without Raft. `now` is the cluster time in milliseconds, which a test may advance."""
@@ -131,7 +128,7 @@ class LocalHost:
         self._listeners: dict[str, list[Callable[[int], None]]] = {}
         self._lock = threading.RLock()
 
-    def entry(self, machine: str, commands: Sequence[Value]) -> list[Value | Rejected]:
+    def entry(self, machine: str, commands: Sequence[Value]) -> list[Value | RaftclusterError]:
         """Apply several commands as one log entry, and return their outcomes."""
         with self._lock:
             tables, state_machine = self.tables[machine], self.machines[machine]
@@ -157,7 +154,7 @@ class LocalHost:
                 outcome = self.entry(machine, [command])[0]
                 if named is None:
                     return _raised(outcome)
-                self._results[named] = (None, outcome) if isinstance(outcome, Rejected) else (outcome, None)
+                self._results[named] = (None, outcome) if isinstance(outcome, REFUSALS) else (outcome, None)
             result, error = self._results[named]
             if error is not None:
                 raise error
@@ -208,15 +205,15 @@ class LocalHost:
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
         self._listeners.setdefault(machine, []).append(callback)
 
-    def _apply(self, machine: StateMachine, tables: LocalTables, command: Value) -> Value | Rejected:
+    def _apply(self, machine: StateMachine, tables: LocalTables, command: Value) -> Value | RaftclusterError:
         tables.begin()
         try:
             return codec.unpack(codec.pack(machine.apply(codec.unpack(codec.pack(command)), tables, self.now)))
-        except Rejected as error:
+        except REFUSALS as error:
             tables.rollback()
             again = Rejected(error.message, subject=error.subject, remedy=error.remedy)  # like a stored result
             again.code = error.code
-            return again
+            return with_true_class(again)
 
 
 class MachineHost(LocalHost):
@@ -227,7 +224,7 @@ class MachineHost(LocalHost):
         self.rows = self.tables[machine.name]
 
 
-def _raised(outcome: Value | Rejected) -> Value:
-    if isinstance(outcome, Rejected):
+def _raised(outcome: Value | RaftclusterError) -> Value:
+    if isinstance(outcome, REFUSALS):
         raise outcome
     return outcome

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from types import SimpleNamespace
 from typing import Any
 
 from raftcluster.codec import Value
@@ -58,7 +59,7 @@ class LocalNode:
         self.greylist = Greylist(self.host)
         self.lease = Leases(self.host)
         self.notifications = Notifications(self.host)
-        self.objects = Objects(self.host, self.host, (), dict, lambda _: ({}, 0), lambda: True)
+        self._objects = Objects(self.host, self.host, (), dict, lambda _: ({}, 0), lambda: True)
         self.quarantine = Quarantine(self.host)
         self.members = Members(self.host)
         self.tokens = Tokens(self.host)
@@ -66,19 +67,25 @@ class LocalNode:
         self.teardown = LocalTeardown(self.id)
         self.backups = ScheduledBackups(self.config.local, "test", lambda with_mail: iter(()), ())
         self.has_mail = True
-        self.has_app = False
         self._mail = MailExtensions()  # They are not opened: they only lend their calls to the APIs above.
         self._mail.files.files = self.files
         self._mail.greylist.greylist = self.greylist
         self._mail.quarantine.quarantine = self.quarantine
         no_links: Any = None  # Peers are not queried about the messages of an embedding program.
         self._mail.quarantine.census = Census(self.host, no_links, dict, None)
-        self.extensions = Extensions([self._mail.files, self._mail.greylist, self._mail.quarantine], self)
-        self.extensions._is_running = True
+        self._extensions = Extensions([self._mail.files, self._mail.greylist, self._mail.quarantine], self)
+        self._extensions._is_running = True
+        self._internals = SimpleNamespace(
+            destruction=self.teardown,
+            extensions=self._extensions,
+            objects=self._objects,
+            has_app=False,
+            bury=self._bury,
+        )
         self.held = threading.Event()
         self.broken = False
 
-    def bury(self, tombstone: bytes) -> str:
+    def _bury(self, tombstone: bytes) -> str:
         return Tombstone.unpack(tombstone).content().event_id
 
     def destroy(
@@ -102,7 +109,6 @@ class LocalNode:
             "id": self.id,
             "name": "mx1",
             "cluster_id": "c1",
-            "lab": True,
             "warnings": self.greylist.settings().warnings(),
             "role": "leader",
             "leader": self.id,
@@ -112,7 +118,10 @@ class LocalNode:
             "cluster_time_ms": self.host.now,
             "storage": "ok",
             "failure": None,
+            "state_age": 0.0,
             "alarms": {"clock": "off"},
+            "cluster_alarms": [{"code": "clock", "subject": "mx1", "text": "off", "remedy": ""}],
+            "alarms_age": 0.0,
             "members": rows,
         }
 

@@ -54,7 +54,7 @@ def _own_nodes() -> Iterator[tuple[str, ReadStatus]]:
         if issubclass(type(candidate), raftcluster.Node):
             with suppress(AttributeError):  # Its constructor has failed.
                 if not candidate.closed:
-                    yield str(candidate.directory.path), candidate.status
+                    yield str(candidate._directory.path), candidate.status
 
 
 def _nodes_of_descendants() -> Iterator[tuple[str, ReadStatus]]:

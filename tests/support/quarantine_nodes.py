@@ -27,12 +27,12 @@ def message(subject: str, lines: int = 1) -> bytes:
 def hold(node: Node, content: bytes) -> str:
     envelope = Envelope("a@example.net")
     envelope.rcpt("b@example.org")
-    assert node.keeper is not None
-    return node.keeper.hold(envelope, content)
+    assert node._mail.quarantine.held_mail is not None
+    return node._mail.quarantine.held_mail.hold(envelope, content)
 
 
 def file_of(node: Node, ident: str) -> Path:
-    return node.directory.path / "quarantine" / ident
+    return node._directory.path / "quarantine" / ident
 
 
 def restore(directory: Path, file: Path) -> str:

@@ -11,9 +11,10 @@ from raftcluster.calls import protocol
 
 
 class RawClient:
-    """A client that sends any data."""
+    """A client that sends any data, after a "hello" with `minor` unless that is None."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, minor: int | None = protocol.MINOR) -> None:
+        self._minor = minor
         self.socket = socket.socket(socket.AF_UNIX)
         self.socket.settimeout(60)
         self.socket.connect(path)
@@ -21,8 +22,14 @@ class RawClient:
         self.messages: list[Any] = []
 
     def send(self, *messages: Any) -> None:
+        self._say_hello()
         body = codec.pack(list(messages))
         self.socket.sendall(struct.pack(">I", len(body)) + body)
+
+    def _say_hello(self) -> None:
+        minor, self._minor = self._minor, None
+        if minor is not None:
+            self.send([1, protocol.HELLO, minor, None])
 
     def receive(self) -> Any:
         """The next message; None if the node has disconnected."""
@@ -45,6 +52,7 @@ class RawClient:
 
     def __enter__(self) -> RawClient:
         assert self.receive()[0] == 0
+        self._say_hello()
         return self
 
     def __exit__(self, *_: object) -> None:

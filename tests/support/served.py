@@ -16,7 +16,7 @@ import psutil
 
 import raftcluster
 from raftcluster.assembly.client import Client
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
 from tests.released import releases
@@ -167,7 +167,7 @@ class LongDeadlineServed(Served):
 class Downgradable(Served):
     """A node that supports only the features of `release`, which can take its place as in the middle of an upgrade."""
 
-    release = "0.2.0"
+    release = releases.NEWEST
 
     def command(self) -> list[str]:
         words = super().command()
@@ -275,6 +275,6 @@ def retried(act: Callable[[], T], what: str, seconds: float = SECONDS) -> T:
     while True:
         try:
             return act()
-        except (Unavailable, OutcomeUnknown, Rejected) as error:
+        except (Unavailable, OutcomeUnknown, Rejected, Refusal) as error:
             last = f"{what}: {error}"
         assert time.monotonic() < end, last

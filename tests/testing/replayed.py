@@ -21,7 +21,7 @@ class Careless(Replicated, name="careless"):
 
     @command
     def set_order(self, hosts: set[str]) -> None:
-        self.rows["owners"] = ",".join(hosts)
+        self.rows["owners"] = ",".join({host.lower() for host in hosts})
 
     @command
     def copy(self) -> str:
@@ -64,7 +64,7 @@ class Careful(Replicated, name="careful"):
     @command
     def count(self, hosts: set[str]) -> set[str]:
         """Write in the order of a set, which leaves the same rows in any order."""
-        for host in hosts:
+        for host in set(hosts):
             self.counts.set(host, self.counts.get(host, 0) + self.step(), ttl=60)
         return hosts
 

@@ -11,6 +11,7 @@ import pytest
 from raftcluster import Migration, NodeHealth, Rejected, Unavailable, read_events
 from raftcluster.cli.status_screen import listed_members, observers_line
 from raftcluster.consensus.ports import Timing
+from raftcluster.errors import Refusal
 from raftcluster.objects import Replicated, Table, command, read
 from raftcluster.server.web.metrics import scrape
 from raftcluster.testing import Cluster, ReplicasDiffer
@@ -168,7 +169,7 @@ def test_cluster_rejects_invalid_arguments() -> None:
         cluster.stop(0)
         with pytest.raises(Rejected, match=r"start\(0\)"):
             cluster[0]
-        with pytest.raises(Rejected, match="notes"):
+        with pytest.raises(Refusal, match="notes"):
             cluster.start(0, Unsteady)
         assert "unsteady" in cluster.start(0, Notes, Migration(new=Unsteady())).schemas()
 

@@ -42,7 +42,7 @@ class Owners(Replicated, name="owners"):
 
     @command
     def assign(self, job: "Job") -> None:
-        self.owners["job"] = SEPARATOR.join(job.hosts)
+        self.owners["job"] = SEPARATOR.join(set(job.hosts))
 
 with Cluster(1, Owners, mail=False) as cluster:
     Owners(cluster[0]).assign(Job({f"mx{number}" for number in range(20)}))

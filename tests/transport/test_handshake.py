@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import Refusal
 from raftcluster.internal import limits
 from raftcluster.transport import acceptor, handshake
 from raftcluster.transport.acceptor import RateLimiter
@@ -32,6 +32,27 @@ def test_identical_hello_messages_are_compatible() -> None:
     for kind in KINDS:
         theirs = handshake.hello("mail", kind, ABOUT)
         assert handshake.check_hello(OURS, theirs, KINDS) == theirs
+
+
+@pytest.mark.parametrize("version", [None, "0.7.0", "0.9.1", 1, "1.0.0", "2.0.0", "10.0.0"])
+@pytest.mark.parametrize("product", ["gateway/0.3", "gateway/4.2"])
+def test_link_is_refused_exactly_if_the_peer_is_older_than_1_0(version: object, product: str) -> None:
+    theirs = {name: value for name, value in (OURS | {"version": version, "product": product}).items() if value}
+    ordinary, accepting_reverse = (OURS, theirs), (OURS, theirs | handshake.REVERSE)
+    dialing_reverse = [(OURS | handshake.REVERSE, theirs | {"kind": kind}) for kind in (RAFT, JOIN)]
+    for ours, other in (ordinary, accepting_reverse, *dialing_reverse):
+        if version in ("1.0.0", "2.0.0", "10.0.0"):
+            assert handshake.check_hello(ours, other, KINDS) == other
+        else:
+            with pytest.raises(Refused, match=r"upgrade all hosts to 1\.0\.0 first, or stop the nodes on all hosts"):
+                handshake.check_hello(ours, other, KINDS)
+
+
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != RAFT])
+def test_stream_needs_no_version_because_joiners_and_tools_of_1_0_state_none(kind: str) -> None:
+    theirs = handshake.hello("mail", kind, ABOUT)
+    del theirs["version"]
+    assert handshake.check_hello(OURS, theirs, KINDS) == theirs
 
 
 def test_application_cannot_override_protocol_fields_in_the_hello_message() -> None:
@@ -166,7 +187,7 @@ def test_only_the_node_with_the_higher_id_may_dial() -> None:
 
 def test_refusal_error_has_a_code_and_a_reason() -> None:
     error = Refused("pin", "no", subject="b")
-    assert isinstance(error, Rejected)
+    assert isinstance(error, Refusal)
     assert (error.code, error.reason) == ("link-refused", "pin")
 
 

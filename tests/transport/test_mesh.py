@@ -24,7 +24,7 @@ from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address, Down, Message, Peer, Up
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.sockets import RoundTrips
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.support.helpers import NEVER_SECONDS, eventually, free_ports, no_more_threads
 from tests.support.hierarchy import Hierarchy
 from tests.support.meshes import ABOUT, LOOPBACK, PATIENCE_SECONDS, PolledMesh, descriptors, poll_until
@@ -78,7 +78,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
 def no_default_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Turn a needless wait for a handshake, a frame or a thread into a hang."""
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", NEVER_SECONDS)
-    monkeypatch.setattr(Stream.receive, "__defaults__", (NEVER_SECONDS,))
+    monkeypatch.setattr(TlsStream.receive, "__defaults__", (NEVER_SECONDS,))
     monkeypatch.setattr("raftcluster.transport.mesh._CLOSE_SECONDS", NEVER_SECONDS)
 
 
@@ -273,22 +273,6 @@ def test_simultaneous_dials_result_in_one_link(nodes: Nodes, both_dial: None, fi
     assert (a.mesh.links()["b"].dialled, b.mesh.links()["a"].dialled) == (False, True)
     assert not a.mesh.refusals
     assert not b.mesh.refusals
-
-
-def test_dialing_a_peer_on_an_older_version_logs_no_warning(
-    nodes: Nodes, both_dial: None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(handshake, "is_reverse", lambda theirs: False)
-    asked: list[Stream] = []
-    a, b = nodes.start("a"), nodes.start("b", {handshake.JOIN: asked.append})
-    nodes.configure_all(a=("127.0.0.1", free_ports(1)[0]))
-    poll_until(lambda: len(asked) >= 2, "it tries again, as the peer may be upgraded", a, b)
-    assert a.seen == b.seen == []
-    nodes.configure_all()
-    nodes.wait_until_linked()
-    assert not a.mesh.refusals
-    assert not b.mesh.refusals
-    assert [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING] == []
 
 
 @pytest.mark.parametrize("copied", "ab")
@@ -493,7 +477,7 @@ class SnapshotService:
 
         self.handlers = {handshake.SNAPSHOT: self.snapshot, handshake.JOIN: self.join}
 
-    def snapshot(self, stream: Stream) -> None:
+    def snapshot(self, stream: TlsStream) -> None:
         self.asked.append(stream.peer)
         self.entered.release()
         try:
@@ -503,7 +487,7 @@ class SnapshotService:
         except (Unavailable, FrameError) as error:
             self.ended.append(str(error))
 
-    def join(self, stream: Stream) -> None:
+    def join(self, stream: TlsStream) -> None:
         asked = stream.receive()
         stream.send({"you": stream.peer, "asked": asked, "mine": stream.certificate, "chain": bytes(100_000)})
 

@@ -27,7 +27,7 @@ from raftcluster.internal import limits
 from raftcluster.transport import connect, frames, handshake, refusals
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Down, Identity, Message, Peer, Up
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.support.helpers import eventually
 from tests.support.hierarchy import CertificateForger, member
 from tests.support.meshes import (
@@ -47,17 +47,17 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 DAYS = datetime.timedelta(days=1)
 
 
-def send_tables(stream: Stream) -> None:
+def send_tables(stream: TlsStream) -> None:
     """Keep the stream open until the member sends a message."""
     stream.send({"tables of": stream.peer})
     stream.receive()
 
 
-def send_digests(stream: Stream) -> None:
+def send_digests(stream: TlsStream) -> None:
     stream.send({"digests for": stream.peer})
 
 
-def echo(stream: Stream) -> None:
+def echo(stream: TlsStream) -> None:
     with contextlib.suppress(FrameError):
         stream.send({"heard": stream.receive()})
         return

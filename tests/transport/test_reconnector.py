@@ -14,7 +14,7 @@ from raftcluster.internal import limits
 from raftcluster.transport.ports import SubjectId
 from raftcluster.transport.reconnector import Reconnector
 from raftcluster.transport.refusals import RefusalCounter
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from raftcluster.transport.tls import PeerCertificate
 from raftcluster.transport.trust import PeerConnection
 from tests.support.helpers import eventually
@@ -23,7 +23,7 @@ from tests.support.helpers import eventually
 def connection(generation: int) -> PeerConnection:
     """A connection whose peer has a certificate of this generation. A reconnector does not use the stream."""
     subject = SubjectId(str(uuid.UUID(int=1)), generation, str(uuid.UUID(int=2)))
-    return PeerConnection(cast(Stream, None), PeerCertificate(b"", subject, b""), {}, generation, dialled=True)
+    return PeerConnection(cast(TlsStream, None), PeerCertificate(b"", subject, b""), {}, generation, dialled=True)
 
 
 class Dials:

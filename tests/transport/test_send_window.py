@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from raftcluster.errors import Unavailable
 from raftcluster.transport import sockets
 from raftcluster.transport.send_window import SendWindow
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.support.helpers import eventually
 
 
@@ -54,36 +54,36 @@ class PlainChannel:
 
 
 @pytest.fixture
-def unread() -> Iterator[Stream]:
+def unread() -> Iterator[TlsStream]:
     """Give a stream whose peer reads nothing."""
     channel: Any = PlainChannel()
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         with socket.create_connection(listener.getsockname()) as sock:
-            yield Stream(sock, channel)
+            yield TlsStream(sock, channel)
 
 
 @pytest.fixture
-def stalled(unread: Stream, monkeypatch: pytest.MonkeyPatch) -> Stream:
+def stalled(unread: TlsStream, monkeypatch: pytest.MonkeyPatch) -> TlsStream:
     """Give a stream whose bytes seem to be held up by the line, and not by the peer."""
     monkeypatch.setattr(sockets, "is_peer_full", lambda sock: False)
     return unread
 
 
-def test_send_does_not_wait_for_a_slow_reader_if_the_data_fits_in_the_buffer(unread: Stream) -> None:
+def test_send_does_not_wait_for_a_slow_reader_if_the_data_fits_in_the_buffer(unread: TlsStream) -> None:
     unread.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
     assert not sockets.is_peer_full(unread.socket)
     unread.send(bytes(100_000))
     assert sockets.unacknowledged(unread.socket) > 50_000
 
 
-def test_send_buffer_stays_small_on_a_stalled_stream(stalled: Stream) -> None:
+def test_send_buffer_stays_small_on_a_stalled_stream(stalled: TlsStream) -> None:
     with pytest.raises(Unavailable):
         stalled.send(bytes(1_000_000), timeout=0.1)
     assert sockets.unacknowledged(stalled.socket) < 50_000
 
 
-def test_aborting_a_stream_interrupts_a_blocked_send(stalled: Stream) -> None:
+def test_aborting_a_stream_interrupts_a_blocked_send(stalled: TlsStream) -> None:
     with ThreadPoolExecutor() as pool:
         sending = pool.submit(stalled.send, bytes(1_000_000))
         eventually(lambda: sockets.unacknowledged(stalled.socket) > 10_000)

@@ -13,7 +13,8 @@ from queue import SimpleQueue
 from random import Random
 from typing import Annotated, Any, NamedTuple
 
-from raftcluster import Migration, Node, OutcomeUnknown, RaftclusterError, Rejected, Unavailable, Worker, once
+from raftcluster import Migration, Node, OutcomeUnknown, RaftclusterError, Unavailable, Worker, once
+from raftcluster.errors import Incomplete, TryAgain
 from raftcluster.objects import Dict, Queue, StoredAs
 from tests.support.helpers import PATIENCE_SECONDS
 
@@ -166,10 +167,10 @@ class ClassScenario:
         numbers = [item.number for item in written]
         try:
             yield
-        except Rejected as error:
+        except TryAgain as error:
             must_be_served = caller.was_served and caller.release == self.served_release
             if error.code != "not-enabled" or must_be_served or "version" not in self._declared:
-                raise
+                raise AssertionError(f"the call was refused: {error}") from error  # `work` ignores an `Unavailable`.
             self._absent.update(numbers)
             self.counts["refused"] += 1
         else:
@@ -202,9 +203,11 @@ class ClassScenario:
         batch = caller.rows.setdefault.batch()
         for item in items:
             batch.add(item.number, item)
-        for item, outcome in zip(items, batch.call(), strict=True):
+        with suppress(Incomplete):
+            batch.call()
+        for item, outcome in zip(items, batch.outcomes, strict=True):
             with self._calling(caller, item):
-                if isinstance(outcome, Rejected):
+                if isinstance(outcome, RaftclusterError):
                     raise outcome
                 self._verify(outcome, item.number, caller.release)
 

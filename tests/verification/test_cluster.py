@@ -70,7 +70,7 @@ def test_verify_suggests_freeing_space_when_the_disk_is_nearly_full(
         for number in range(10):
             cluster.nodes[0].config.set(f"large/{number}", f"{time.time_ns()}" * 2000)
         for node in cluster.nodes.values():
-            node.backup_content()  # This waits for a checkpoint.
+            node._backup_content()  # This waits for a checkpoint.
 
     def check_after_writes(*arguments):
         for _ in range(4):

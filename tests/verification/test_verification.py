@@ -12,7 +12,8 @@ import pytest
 from raftcluster.config import limits as config_limits
 from raftcluster.config.api import Config
 from raftcluster.config.machine import ConfigMachine
-from raftcluster.consensus.operations import Operation, Ring
+from raftcluster.consensus.chosen_results import inspect_row
+from raftcluster.consensus.operations import Operation
 from raftcluster.errors import FrameError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.machine import Inspectable
@@ -50,7 +51,7 @@ class ThreeReplicas:
             replica.journal.get,
             replica.applier.overlay.image,
             self.cluster.logs[node],
-            {"engine": Ring.inspect},
+            {"engine": inspect_row},
             no_rest,
         )
         replica.observer.on_applied = lambda entry, machines: checker.on_applied(entry[1])
@@ -242,8 +243,10 @@ def populated_host() -> Iterator[LocalHost]:
         host.now += 60_000
     greylist.lists.add("opt-out", "recipient", "postmaster@example.org", comment="by law", lifetime=86_400)
     for version in (32 * "a", 32 * "b"):
-        greylist.lists.put_part(version, 0, ["allow", "client-name", ["example.com"], [""]])
-    greylist.lists.put_file("partners", "", 32 * "a", [["added", [["allow", "client-name", "example.com", ""]], 1]])
+        greylist.lists._internals.put_part(version, 0, ["allow", "client-name", ["example.com"], [""]])
+    greylist.lists._internals.put_file(
+        "partners", "", 32 * "a", [["added", [["allow", "client-name", "example.com", ""]], 1]]
+    )
     greylist.records.forget(sender_domain="nobody.example")
     host.id = "another-node"
     other = Greylist(host)

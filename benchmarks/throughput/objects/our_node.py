@@ -19,7 +19,8 @@ from benchmarks.support.creation import create
 from benchmarks.throughput.caller import serve_requests
 from benchmarks.throughput.objects.loop import DEADLINE_SECONDS, KEYS, NAMES, VALUE, Callback, Loop, reply, run_reads
 from benchmarks.throughput.objects.machines import MACHINES, Names, Visits
-from raftcluster import Node, Rejected
+from raftcluster import Node
+from raftcluster.errors import RaftclusterError
 
 BATCH_CALLS = 1024
 """A batch has this many calls."""
@@ -64,7 +65,7 @@ def measure(node: Node, work: str, in_flight: int, seconds: float, warm_up: floa
 
 def _on_outcomes(done: Callback, outcomes: list[Any] | None, error: Exception | None) -> None:
     """Pass on the answer to a batch, which has failed if any of its calls was rejected."""
-    rejections = [outcome for outcome in outcomes or () if isinstance(outcome, Rejected)]
+    rejections = [outcome for outcome in outcomes or () if isinstance(outcome, RaftclusterError)]
     done(outcomes, rejections[0] if rejections else error)
 
 

@@ -14,8 +14,9 @@ from typing import Final, Protocol
 from raftcluster.errors import MissingPrivilege, Refusal, Rejected
 from raftcluster.hosts.discovery.candidate import Found
 from raftcluster.hosts.remote.shell import run
-from raftcluster.internal.arguments import read_limited, to_text
+from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.text_files import to_text
 from raftcluster.storage.directory import open_file
 
 DISCOVERY_FILE_BYTES: Final = 4 * MIB
@@ -71,7 +72,8 @@ class Site:
         """
         try:
             with open_file(self.root / path.lstrip("/")) as file:
-                return to_text(read_limited(file, DISCOVERY_FILE_BYTES, "name the hosts yourself", path))
+                content = read_limited(file, DISCOVERY_FILE_BYTES, "name the hosts yourself", path)
+            return to_text(content, path, "surrogateescape")  # The file's own program accepts any bytes in comments.
         except FileNotFoundError:
             return None
         except PermissionError as error:

@@ -64,7 +64,7 @@ class Nft:
     def digest(self, but: str | None = None, *, is_terse: bool = True) -> str:
         """Return a SHA-256 digest of the ruleset's stable part (see `lasting_rules`), ignoring the table named `but`.
 
-        `is_terse=False` includes set elements, as the earliest build of 0.1 did.
+        `is_terse=False` includes set elements, as the digests that 0.1 has stored do.
         """
         rules = lasting_rules(self._list(*(["-t"] if is_terse else []), "list", "ruleset"), but)
         return hashlib.sha256(json.dumps(rules, sort_keys=True).encode()).hexdigest()

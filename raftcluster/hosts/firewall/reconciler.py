@@ -28,11 +28,11 @@ from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import KernelTable, NodeTable, is_node_table, nft_address
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 
-log = get_logger("raftcluster.firewall")
+log = get_queued_logger("raftcluster.firewall")
 
 INTERVAL_SECONDS: Final = 5.0
 CLOSE_SECONDS: Final = 5.0
@@ -130,7 +130,7 @@ class FirewallReconciler(Background):
             except Refusal as error:
                 self._fail(error)
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the messages of the active alarms, by alarm code."""
         return dict(self._alarms)
 

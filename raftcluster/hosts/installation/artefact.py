@@ -132,6 +132,7 @@ class Artefact:
         return [each.name for each in self.wheels if each.project not in served]
 
     def file(self, wheel: Wheel) -> Path:
+        """Return the path of one of the `wheels`."""
         return self.folder / WHEELS / wheel.name
 
 

@@ -37,7 +37,7 @@ class CatchUpDeadline:
         return time.monotonic() - self._advanced_at > self._seconds
 
     def _track_transfers(self, status: Mapping[str, Any]) -> None:
-        for copy in status.get("copies", ()):  # Releases before 0.4 do not report them.
+        for copy in status.get("copies", ()):
             name = copy["member"] if copy["step"] == "sending" else status["name"]
             if copy["bytes"] > self._copied.get((name, copy["step"]), 0):
                 self._min_lag.pop(name, None)

@@ -22,7 +22,7 @@ from typing import Final
 from raftcluster.hosts.script_files import read_script
 from raftcluster.internal.system.launcher import DIRECTORY as DIRECTORY
 from raftcluster.internal.system.launcher import LOG as LOG
-from raftcluster.internal.system.volumes import SYSTEM_NAMES
+from raftcluster.storage.directory import NODE_PATTERNS
 
 PREFIX: Final = "/opt/raftcluster"
 FILES: Final = "/var/lib/raftcluster-files"
@@ -80,7 +80,7 @@ class HostPaths:
             "MARKS": MARKS,
             "RUNTIME": RUNTIME,
             "KEEP_FILES": KEEP_FILES,
-            "SYSTEM_NAMES": " | ".join(SYSTEM_NAMES),
+            "NODE_NAMES": " | ".join(NODE_PATTERNS),
         }
         return {
             "unit": unit(self.program, self.directory, _OURS, f"{self.prefix}/uninstall destroyed"),

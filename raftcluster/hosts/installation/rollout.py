@@ -180,6 +180,11 @@ class Rollout:
 
         self._each(works, finish)
 
+    def start_together(self, works: Sequence[Work]) -> None:
+        """Make the artifact the active release of each node, start them all, and then verify them."""
+        self._each(works, lambda work: self.run_steps(work, (InstallStep.SWITCH, InstallStep.START)))
+        self._each(works, lambda work: self.run_steps(work, (InstallStep.VERIFY,)))
+
     def _options_of(self, work: Work) -> str:
         return f"{self.options} {work.options}".strip()
 

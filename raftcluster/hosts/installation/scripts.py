@@ -26,9 +26,6 @@ from raftcluster.hosts.installation.paths import (
 from raftcluster.hosts.remote.facts import PIP_WHEELS
 from raftcluster.hosts.script_files import read_script
 
-READINESS: Final = "raftcluster/server/supervisor.py"
-"""A source file that exists only in releases that notify systemd when the node is ready."""
-
 HEAD: Final = read_script(
     "head.sh",
     COMMAND=COMMAND,
@@ -37,7 +34,6 @@ HEAD: Final = read_script(
     OPTIONS=OPTIONS,
     PACKAGE_COMMAND=PACKAGE_COMMAND,
     PACKAGE_UNIT=PACKAGE_UNIT,
-    READINESS=READINESS,
     UNIT=UNIT,
     USER=USER,
 )

@@ -79,7 +79,7 @@ class TargetHost:
     """
 
     name: str
-    shell: Shell
+    _shell: Shell
     facts: HostFacts
     place: HostPaths
 
@@ -140,7 +140,7 @@ class TargetHost:
 
     def look_up(self, name: str) -> list[str]:
         """Return the IP addresses that `name` resolves to on the host, if any."""
-        words = self.shell.run(["getent", "ahosts", name], "", LOOK_SECONDS).out.split()
+        words = self._shell.run(["getent", "ahosts", name], "", LOOK_SECONDS).out.split()
         return list(dict.fromkeys(canonical(each) for each in words if is_address(each)))
 
     def copy(self, artefact: Artefact) -> None:
@@ -200,7 +200,7 @@ class TargetHost:
     def _run_as_root(self, command: list[str], stdin: str = "", seconds: float = STEP_SECONDS) -> str:
         if self.facts.sudo == "free":
             command = ["sudo", "-n", "--", *command]
-        result = self.shell.run(command, stdin, seconds)
+        result = self._shell.run(command, stdin, seconds)
         if result.status != 0:
             raise PushFailed(f"{self.name}: {result.complaint}", subject=self.name)
         return result.out

@@ -5,6 +5,9 @@ unless it is the only voter. The next node is not stopped until all members are 
 `unready`). Observers go first, and we do not wait for observers that are not being upgraded. If a node does not come
 back, it is rolled back to its previous release, and the other nodes are left as they are. Adjacent releases are
 compatible, so a cluster may keep running with a mix of the old and the new release.
+
+Stopped nodes go before all others, and together, because a stopped cluster has no leader until a majority runs. They
+are not rolled back, since their previous release may be unable to link with the nodes that did start.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from typing import Any, Final
 
 from raftcluster.errors import PushFailed, RaftclusterError
 from raftcluster.hosts.installation.catch_up_deadline import TRAILS, CatchUpDeadline
-from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work
+from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work, failed
 
 READY_SECONDS: Final = 90.0
 """How long to wait for the cluster to become healthy. The timer restarts whenever a lagging node makes progress."""
@@ -31,7 +34,10 @@ def roll(rollout: Rollout, works: Sequence[Work]) -> None:
     The first error stops the upgrade, and is stored in `Work.error`. May be called from any thread, and blocks until
     the upgrade is over.
     """
-    left = [each for each in works if each.error is None and InstallStep.START in each.left]
+    rollout.start_together([each for each in works if not each.found.running])
+    if failed(works) is not None:
+        return
+    left = [each for each in works if InstallStep.START in each.left]
     while left:
         work = left[-1]
         try:

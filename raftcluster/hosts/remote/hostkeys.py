@@ -17,8 +17,9 @@ from typing import Final
 
 from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.hosts.remote.shell import run
-from raftcluster.internal.arguments import read_limited, to_text
+from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.text_files import to_text
 from raftcluster.storage.directory import open_file
 
 KNOWN_HOSTS_BYTES: Final = 16 * MIB
@@ -112,7 +113,8 @@ def host_names(files: Iterable[Path]) -> list[str]:
     for file in files:
         try:
             with open_file(file) as opened:
-                text = to_text(read_limited(opened, KNOWN_HOSTS_BYTES, "shorten it", str(file)))
+                content = read_limited(opened, KNOWN_HOSTS_BYTES, "shorten it", str(file))
+            text = to_text(content, str(file), "surrogateescape")
         except (OSError, Rejected):  # Shell completion has no way to report errors.
             continue
         for line in text.splitlines():

@@ -51,14 +51,7 @@ lock() {
             [ ! -f "$prefix/before" ] || break
     done
 }
-load_unit() { # The earliest build of 0.1 reports no readiness, and is active before an upgrade and after a rollback.
-    if [ -z "$adopted" ] && grep -qx unit "$prefix/before" && [ -f @UNIT@ ] && [ -d "$prefix/current" ]; then
-        type=notify
-        ls "$prefix"/current/venv/lib/*/site-packages/@READINESS@ >/dev/null 2>&1 || type='exec'
-        sed -i "s/^Type=.*/Type=$type/" @UNIT@
-    fi
-    [ ! -d /run/systemd/system ] || systemctl daemon-reload
-}
+load_unit() { [ ! -d /run/systemd/system ] || systemctl daemon-reload; }
 # The node's user can put a link or a pipe in the place of any file in the directory.
 node_file() { dd if="$directory/$1" iflag=nofollow,nonblock bs=64k count=16 2>/dev/null; }
 running() { # prints the interpreter of the node that runs in the directory

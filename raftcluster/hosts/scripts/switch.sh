@@ -8,4 +8,3 @@ lock
 ln -sfn "releases/$id" "$prefix/current.new"
 mv -T "$prefix/current.new" "$prefix/current"
 [ -L "$prefix/bin" ] || ln -s current/venv/bin "$prefix/bin"
-load_unit

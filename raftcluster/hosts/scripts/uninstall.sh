@@ -1,8 +1,5 @@
 #!/bin/sh
 # This script is installed as PREFIX/uninstall.
-#
-# The path in $marker is used as a pattern, as the other paths beside it are.
-# shellcheck disable=SC2254
 
 @OURS@
 # Takes away what raftcluster push has put on this host; what was there before stays. With `destroyed`: only when the node's end
@@ -13,8 +10,7 @@ marker=@DIRECTORY@/DESTROYED
 if [ "${1-}" = destroyed ]; then
     [ -f $marker ] && [ ! -L $marker ] && grep -qF '"software": "@PREFIX@"' $marker || exit 0
     for each in @DIRECTORY@/* @DIRECTORY@/.[!.]*; do
-        case ${each##*/} in @SYSTEM_NAMES@) continue ;; esac
-        case $each in $marker | @DIRECTORY@/destroyed | "@DIRECTORY@/*" | "@DIRECTORY@/.[!.]*") ;; *) exit 0 ;; esac
+        case ${each##*/} in @NODE_NAMES@) exit 0 ;; esac
     done
 fi
 if [ -e @DIRECTORY@/node.json ]; then
@@ -70,9 +66,11 @@ if made user && ! has_package; then
     remove_user || { echo "the user @USER@ cannot be removed: do processes run as it?" >&2; exit 1; }
 fi
 if made directory && [ -d @DIRECTORY@ ]; then
-    find @DIRECTORY@ -mindepth 1 -maxdepth 1 ! -name destroyed ! -name DESTROYED -exec rm -rf {} +
+    for each in @DIRECTORY@/* @DIRECTORY@/.[!.]*; do
+        case ${each##*/} in @NODE_NAMES@) rm -rf "$each" ;; esac
+    done
     rm -f $marker
-    rmdir @DIRECTORY@ 2>/dev/null || : # the archive stays
+    rmdir @DIRECTORY@ 2>/dev/null || : # the archive and an operator's files stay
 fi
 rm -f $marker
 if made log; then rm -f @LOG@; fi

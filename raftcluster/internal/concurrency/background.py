@@ -10,13 +10,13 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.flags import Flag
 
 UNTIL_WOKEN: Final = math.inf
 """The pause that a step returns if there is nothing to do until the next `wake`."""
 
-log = get_logger("raftcluster.background")
+log = get_queued_logger("raftcluster.background")
 
 
 class Background(ABC):

@@ -72,9 +72,9 @@ class Jobs:
         """Return the jobs whose `run_probe` should be called now."""
         return [job for job in self._jobs.copy() if job.is_probe_due]
 
-    def troubles(self) -> list[tuple[str, str]]:
+    def alarms(self) -> list[tuple[str, str]]:
         """Return the alarm code and text for each job that is failing or hung."""
-        return [(job.code, text) for job in self._jobs.copy() if (text := job.trouble)]
+        return [(job.code, text) for job in self._jobs.copy() if (text := job.problem)]
 
 
 class Job:
@@ -123,7 +123,7 @@ class Job:
         jobs.add(self)
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """The text of the alarm, or "" if the job is healthy."""
         now = self._jobs.now
         hang_seconds = max(HANG_SECONDS, self._grace_seconds)

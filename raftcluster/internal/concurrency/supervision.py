@@ -20,7 +20,7 @@ from typing import Final
 
 from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.concurrency.jobs import Jobs
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
 FIRST_RETRY_SECONDS: Final = 1.0
 """Initial backoff after an unexpected exception. It doubles while the exception recurs."""
@@ -34,7 +34,7 @@ This ensures that a single failure is announced, and that a recurring one is ann
 REFUSAL_SECONDS: Final = 60.0
 """How long the `workers-refused` alarm stays raised after the node last refused a worker."""
 
-log = get_logger("raftcluster.background")
+log = get_queued_logger("raftcluster.background")
 
 _current: Final[ContextVar[Supervision | None]] = ContextVar("raftcluster.supervision", default=None)
 
@@ -82,13 +82,13 @@ class Supervision:
         self._refusal = text
         self._refusal_ends = time.monotonic() + REFUSAL_SECONDS
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the alarm texts by alarm code, or an empty dict if there are no problems."""
         with self._lock:
-            texts = {part: text for part in self._failed if (text := part.trouble)}
+            texts = {part: text for part in self._failed if (text := part.problem)}
             self._failed = set(texts)
         alarms: dict[str, str] = {}
-        for code, text in sorted([*self.jobs.troubles(), *(("background", text) for text in texts.values())]):
+        for code, text in sorted([*self.jobs.alarms(), *(("background", text) for text in texts.values())]):
             alarms[code] = f"{alarms[code]}; {text}" if code in alarms else text
         if time.monotonic() < self._refusal_ends:
             alarms["workers-refused"] = self._refusal
@@ -96,7 +96,7 @@ class Supervision:
 
 
 class SupervisedPart:
-    """The health of one supervised thread. That thread reports to this object, and any thread may read `trouble`."""
+    """The health of one supervised thread. That thread reports to this object, and any thread may read `problem`."""
 
     def __init__(self, thread_name: str) -> None:
         self.name = thread_name
@@ -107,7 +107,7 @@ class SupervisedPart:
         self._pause = 0.0
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """A description of the thread's failure, or "" if the thread is healthy."""
         return self._problem if time.monotonic() < self._alarm_clears_at else ""
 
@@ -127,7 +127,7 @@ class SupervisedPart:
 
     def note_defect(self, error: BaseException) -> float:
         """Report an unexpected exception, and return the seconds to pause before the next attempt."""
-        self._pause = min(2 * self._pause, LONGEST_RETRY_SECONDS) if self.trouble else FIRST_RETRY_SECONDS
+        self._pause = min(2 * self._pause, LONGEST_RETRY_SECONDS) if self.problem else FIRST_RETRY_SECONDS
         self._report(f"the thread {self.name} has failed with {type(error).__name__} and is retrying", error)
         return self._pause
 
@@ -139,7 +139,7 @@ class SupervisedPart:
 
     def _report(self, problem: str, error: BaseException) -> None:
         """Raise the alarm and log the exception. The alarm omits the message, which may quote mail or a secret."""
-        is_repeated = problem == self.trouble
+        is_repeated = problem == self.problem
         self._problem = problem
         self._alarm_clears_at = math.inf
         self._supervision.add_failed(self)

@@ -17,9 +17,9 @@ from queue import SimpleQueue
 from typing import Any, ParamSpec, TypeVar
 
 from raftcluster.internal.concurrency.context_variables import start_without_context
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -6,6 +6,8 @@ Two rules hold on the thread that runs such code:
   with `refuse_waiting`.
 * The code cannot hide a fault of this host. The tables report their faults to `note_fault`, so that the node learns of
   a fault even if the code catches the exception.
+
+The code can also ask `has_safe_defaults` which rules apply at its position in the log.
 """
 
 from __future__ import annotations
@@ -33,12 +35,14 @@ class Confinement:
     Reusable, but not reentrant.
     """
 
-    __slots__ = ("_outer", "fault", "is_read")
+    __slots__ = ("_outer", "fault", "has_safe_defaults", "is_read")
 
     def __init__(self, *, is_read: bool) -> None:
         self.is_read = is_read
         self.fault: StorageRefusal | MemoryError | None = None
         """The first host fault in the block, whether or not it was caught."""
+        self.has_safe_defaults = True
+        """What the function `has_safe_defaults` returns in the block. The applier sets it between log entries."""
         self._outer: Confinement | None = None
 
     def __enter__(self) -> None:
@@ -76,6 +80,16 @@ def run_read(read: Callable[..., T], *arguments: Any) -> T:
 def is_confined() -> bool:
     """Return whether state machine code is running on this thread."""
     return _thread.confinement is not None
+
+
+def has_safe_defaults() -> bool:
+    """Return whether the feature `raftcluster.safe-defaults` was enabled before the log entry that is being applied.
+
+    Without it, a command or a tick must behave exactly as in release 1.0. The result is True in a read and outside
+    state machine code, whose results are not replicated. The call reads no row, so each command may ask.
+    """
+    confinement = _thread.confinement
+    return confinement is None or confinement.has_safe_defaults
 
 
 def note_fault(fault: StorageRefusal | MemoryError) -> None:

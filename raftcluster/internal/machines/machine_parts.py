@@ -10,6 +10,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.utf8 import truncate
 from raftcluster.machine import ReadTables, Tables
 
 STATE: Final = "state"
@@ -81,7 +82,7 @@ def rejected(code: str, message: str, *, subject: str = "", remedy: str = "") ->
     return error
 
 
-def by_code(error: RaftclusterError, kinds: Mapping[str, type[Rejected]]) -> RaftclusterError:
+def by_code(error: RaftclusterError, kinds: Mapping[str, type[RaftclusterError]]) -> RaftclusterError:
     """Convert `error` to the class that `kinds` lists for its code, or return it unchanged if the code is not listed.
 
     This is needed because a rejection raised by `apply` comes back from the log as a plain `Rejected`.
@@ -94,16 +95,10 @@ TEXT_BYTES = (100, 1_200, 400, 800)
 """Maximum lengths of a stored rejection's code, message, subject and remedy, in bytes of UTF-8."""
 
 
-def stored_texts(error: Rejected) -> list[str]:
+def stored_texts(error: RaftclusterError) -> list[str]:
     """Return the code, message, subject and remedy of a rejection as the cluster stores them.
 
     They may quote a whole command, so they are truncated to `TEXT_BYTES` and made encodable.
     """
     texts = (error.code, error.message, error.subject, error.remedy)
-    return [_cut(text, most) for text, most in zip(texts, TEXT_BYTES, strict=True)]
-
-
-def _cut(text: object, most: int) -> str:
-    """Truncate `text` to at most `most` bytes of UTF-8, without splitting a character."""
-    encoded = str(text)[:most].encode("utf-8", "backslashreplace")
-    return encoded[:most].decode("utf-8", "ignore")
+    return [truncate(str(text), most) for text, most in zip(texts, TEXT_BYTES, strict=True)]

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from raftcluster.errors import Rejected
-from raftcluster.internal import limits
+from raftcluster.internal.machines.all_rows import ALL_ROWS
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.row_index import Index, row_index
 from raftcluster.machine import ReadTables
@@ -28,7 +28,7 @@ class _ScopedTables:
         return self._checked().get(table, key)
 
     def scan(
-        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
+        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = ALL_ROWS
     ) -> list[tuple[bytes, bytes]]:
         return self._checked().scan(table, start, stop, limit)
 

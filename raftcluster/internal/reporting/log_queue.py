@@ -11,19 +11,16 @@ from __future__ import annotations
 import atexit
 import copy
 import logging
-import math
 import os
 import sys
 import threading
-import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
 from functools import cache, lru_cache, partial
 from queue import SimpleQueue
-from types import CodeType, FrameType
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.internal.concurrency.context_variables import start_without_context
 
@@ -34,24 +31,18 @@ CRITICAL_RESERVE: Final = 100
 LIVE_TRACEBACKS: Final = 100
 """Queue length from which tracebacks are kept as text, because their frames keep all local variables alive."""
 FLUSH_SECONDS: Final = 5.0
-"""Maximum wait for the handlers when a node closes or the process exits."""
+"""Maximum wait for the handlers when a node or a worker closes, or the process exits."""
 FORK_SECONDS: Final = 1.0
 """Maximum time for which a fork waits for a handler that is writing a queued record."""
-STDERR_SECONDS: Final = 0.5
-"""Maximum wait for standard error, when a flush that has timed out is reported there."""
-GRACE_SECONDS: Final = 0.05
-"""Total time that the application's threads give the handlers in each `GRACE_PERIOD_SECONDS`."""
-GRACE_PERIOD_SECONDS: Final = 5.0
-TEST_GRACE_SECONDS: Final = 0.25
-"""Replaces `GRACE_SECONDS` while a test cluster is open. Shorter than an election timeout."""
+LAST_RESORT_SECONDS: Final = 0.5
+"""Maximum wait for standard error or for the closing of one handler, after a flush has timed out."""
+JOIN_SECONDS: Final = 0.05
+"""Maximum wait of a flush for the end of the queue's thread."""
 
 Destination = Callable[[logging.LogRecord], object]
-F = TypeVar("F", bound=Callable[..., object])
 
 _THREAD_NAME: Final = "raftcluster-logging"
 _IMMUTABLE: Final = (str, int, float, bool, bytes, type(None))
-# By id, because hashing a code object takes time in proportion to its size, and fails if a tracer has added constants.
-_verdict_calls: Final[dict[int, CodeType]] = {}
 
 
 class LogQueue:
@@ -65,24 +56,20 @@ class LogQueue:
         # Held while a handler runs, and by a thread while it forks.
         self._handling = threading.RLock()
         self._keepers: set[object] = set()
-        self._tests: set[object] = set()
         self._dropped = 0
         self._reported_drops = 0
         self._last_drop: tuple[Destination, str, int] | None = None
         self._waiting_critical: list[logging.LogRecord] = []
-        # The number of finished items of work, and what it was when a flush, a fork or a brief wait last timed out.
+        # The number of finished items of work, and what it was when a flush or a fork last timed out.
         self._finished = 0
         self._flush_failed_at: int | None = None
         self._fork_failed_at: int | None = None
-        self._grace_failed_at: int | None = None
-        self._grace_left = 0.0
-        self._grace_renewal = -math.inf
         # A child of `multiprocessing` skips the exit handlers, but runs these finalizers, the lowest priority last.
         if finalize := getattr(sys.modules.get("multiprocessing.util"), "Finalize", None):
             finalize(None, self.flush, exitpriority=-sys.maxsize)
 
     def put(self, destination: Destination, record: logging.LogRecord) -> None:
-        """Have `destination` called with a snapshot of the record, or count the record if the queue is full."""
+        """Have `destination` called with a snapshot of the record, or count it if the queue is full. Never waits."""
         if sys.is_finalizing():  # Python runs no other thread any more.
             destination(record)
             return
@@ -98,35 +85,17 @@ class LogQueue:
                 self._waiting_critical.append(record)
             self._work.put(partial(self._deliver, destination, record, application_context(), self._dropped))
         self._start()
-        self.wait_briefly()
 
-    def wait_briefly(self) -> None:
-        """Give the handlers a moment to catch up, unless this thread `must_not_wait`.
+    def flush(self) -> bool:
+        """Wait up to `FLUSH_SECONDS` for the records queued so far, and return whether they have been handled.
 
-        With prompt handlers, a call's records thus come before whatever its caller does next, such as logging, forking
-        or `os._exit`. Within `testing`, every thread waits.
-        """
-        may_wait = bool(self._tests) or not must_not_wait()
-        if not may_wait or self.is_delivering() or self._grace_failed_at == self._finished:
-            return
-        began = time.monotonic()
-        if began >= self._grace_renewal:
-            self._grace_renewal = began + GRACE_PERIOD_SECONDS
-            self._grace_left = TEST_GRACE_SECONDS if self._tests else GRACE_SECONDS
-        if (seconds := self._grace_left) > 0:
-            self._grace_failed_at = self._wait(seconds)
-            self._grace_left -= time.monotonic() - began
-
-    def flush(self) -> None:
-        """Wait up to `FLUSH_SECONDS` for the records queued so far, and report a timeout on standard error.
-
-        A handler that has hung since an earlier flush is not waited for again.
+        A timeout is reported on standard error. A handler that has hung since an earlier flush is not waited for again.
         """
         lines = []
         if self._flush_failed_at != self._finished:
             self._flush_failed_at = self._wait(FLUSH_SECONDS)
             if self._flush_failed_at is None:
-                return
+                return True
             count = self._work.qsize() + self._dropped - self._reported_drops
             lines.append(f"logging is blocked or slow: about {count} records have not been written")
         critical, self._waiting_critical = self._waiting_critical, []
@@ -135,6 +104,7 @@ class LogQueue:
                 lines.append(logging.Formatter().format(record))
         if lines:
             _write_to_stderr("".join(f"raftcluster: {line}\n" for line in lines))
+        return False
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -147,18 +117,6 @@ class LogQueue:
         finally:
             self._keepers.discard(keeper)
             self.flush()
-
-    @contextmanager
-    def testing(self) -> Iterator[None]:
-        """Make every thread wait briefly for its records, because a test may look at them as soon as a call returns."""
-        test = object()
-        self._tests.add(test)
-        self._grace_renewal = -math.inf
-        try:
-            yield
-        finally:
-            self._tests.discard(test)
-            self._grace_renewal = -math.inf
 
     def pause(self) -> None:
         """Wait up to `FORK_SECONDS` for a running handler, and start no other until this thread calls `resume`.
@@ -182,28 +140,27 @@ class LogQueue:
         """Wait for the work that is queued now. Return None, or on timeout the number of finished items."""
         if self.is_delivering() or sys.is_finalizing() or (self._work.empty() and not self._consuming.locked()):
             return None
-        end = time.monotonic() + seconds
         consumer = self._consumer
         reached = threading.Lock()
         reached.acquire()
         self._work.put(partial(self._end_wait, reached.release, self._dropped))
-        self._start()
+        if not self._start() and not is_library_thread():
+            self._consume(threading.get_native_id())  # The application's thread, which may wait, stands in.
         if not reached.acquire(timeout=seconds):
             finished = self._finished
             return finished if reached.locked() else None
         if consumer is not None and not self._keepers and self._work.empty():
-            consumer.join(min(GRACE_SECONDS, end - time.monotonic()))  # It is about to exit, and the caller may fork.
+            consumer.join(JOIN_SECONDS)  # It is about to exit, and the caller may fork.
         return None
 
-    def _start(self) -> None:
-        if self._consuming.locked():
-            return
-        try:
-            start_without_context(_THREAD_NAME, partial(self._consume, threading.get_native_id()))
-        except RuntimeError:
-            # The process is exiting, or may not have threads. Only the application's own thread can stand in.
-            if not is_library_thread() and not _owes_verdict():
-                self._consume(threading.get_native_id())
+    def _start(self) -> bool:
+        """Start the thread unless it runs. Return False if the process is exiting, or may not have more threads."""
+        if not self._consuming.locked():
+            try:
+                start_without_context(_THREAD_NAME, partial(self._consume, threading.get_native_id()))
+            except RuntimeError:
+                return False
+        return True
 
     def _consume(self, starter: int) -> None:
         # A stand-in or a greenlet runs on its starter's native thread, and would block that by waiting for work.
@@ -258,8 +215,18 @@ def _queue_of(process: int) -> LogQueue:
     return LogQueue()
 
 
-# Exit handlers run in reverse order, so this one runs before `logging` closes the handlers.
-atexit.register(lambda: process_queue().flush())
+@atexit.register
+def _flush_at_exit() -> None:
+    """Flush the queue. Exit handlers run in reverse order, so `logging` has not closed its handlers yet."""
+    if process_queue().flush():
+        return
+    # `logging` would wait for ever for the lock of a hung handler. So take its list, and close each with a timeout.
+    registered = vars(logging)["_handlerList"]
+    handlers = registered[::-1]
+    registered.clear()
+    for handler in handlers:
+        with suppress(RuntimeError):
+            start_without_context(_THREAD_NAME, partial(logging.shutdown, [handler])).join(LAST_RESORT_SECONDS)
 
 
 @cache
@@ -278,36 +245,6 @@ def _guard_forks() -> None:
 def is_library_thread() -> bool:
     """Return True if the library has started the current thread."""
     return threading.current_thread().name.startswith("raftcluster-")
-
-
-def promises_verdict(function: F) -> F:
-    """Mark a function that owes its caller a verdict by a deadline, so that nothing it calls waits for a log handler.
-
-    The function is not wrapped, because checks are frequent and records are rare. Each record searches the stack.
-    """
-    _verdict_calls[id(function.__code__)] = function.__code__
-    return function
-
-
-def must_not_wait() -> bool:
-    """Return True if a slow handler on the current thread would delay other callers, or a verdict."""
-    return _is_shared_thread() or _owes_verdict()
-
-
-def _owes_verdict() -> bool:
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001
-    while frame is not None and id(frame.f_code) not in _verdict_calls:
-        frame = frame.f_back
-    return frame is not None
-
-
-def _is_shared_thread() -> bool:
-    """Return True if the current thread serves many callers: it runs an event loop, or it is the library's."""
-    try:
-        sys.modules["asyncio"].get_running_loop()  # A blocking worker does not load asyncio.
-    except (KeyError, AttributeError, RuntimeError):
-        return is_library_thread()
-    return True
 
 
 def application_context() -> Context:
@@ -357,6 +294,6 @@ def _write_to_stderr(text: str) -> None:
             os.write(sys.stderr.fileno(), text.encode(errors="backslashreplace"))
 
     try:
-        start_without_context(_THREAD_NAME, write).join(STDERR_SECONDS)
+        start_without_context(_THREAD_NAME, write).join(LAST_RESORT_SECONDS)
     except RuntimeError:  # Since Python 3.12, an exit handler may be unable to start a thread.
         write()

@@ -1,8 +1,7 @@
-"""The library's loggers, which queue a record if a slow handler would delay a verdict or another caller.
+"""The library's loggers. The library's threads queue their records, and a caller's thread logs as usual.
 
-That applies to the library's threads, to event loops, to calls marked `promises_verdict`, and within `queued_logging`.
-Any other record is handled at once, so that the handlers see the caller's thread and stack, and the process cannot exit
-without it.
+Code that must not wait on a caller's thread either uses `get_queued_logger`. That is whatever runs in a greylist check,
+closes a node or a worker, works for other callers, or holds a lock that they need.
 
 The loggers are those of `logging.getLogger`, with their `handle` method replaced. The usual `QueueHandler`
 would not do for a library: `dictConfig` and `assertLogs` remove it, it needs `propagate` turned off, and it misses a
@@ -11,46 +10,52 @@ handler that the application adds to one of these loggers.
 
 from __future__ import annotations
 
-import io
 import logging
-from collections.abc import Callable
-from contextlib import AbstractContextManager
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from functools import partial
-from typing import Final
+from typing import Any
 
-from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.reporting.log_queue import (
     application_context,
     is_library_thread,
-    must_not_wait,
     process_queue,
     report_failure,
 )
 
-_TEST_FRAMEWORKS: Final = ("_pytest.logging", "unittest._log", "unittest.mock", "testfixtures.logcapture")
-"""The modules whose handlers capture records for a test."""
-
-_is_queuing: Final = ContextVar("raftcluster.is_queuing_records", default=False)
-
 
 def get_logger(name: str) -> logging.Logger:
-    """Return the logger `name`, and queue its records wherever others would wait for a handler."""
+    """Return the logger `name`, and make it queue the records of the library's threads."""
     logger = logging.getLogger(name)
-    vars(logger)["handle"] = partial(_route, logger, lambda: _is_queuing.get() or must_not_wait())
+    vars(logger)["handle"] = partial(_route, logger)
     return logger
+
+
+def get_queued_logger(name: str) -> logging.Logger:
+    """Return a logger that queues its records for the logger `name` on every thread, and so never waits."""
+    return _QueuedLogger(get_logger(name))
 
 
 def queue_foreign_loggers(*names: str) -> None:
     """Queue what other packages log on the library's threads. The application's own use of them is unaffected."""
     for name in names:
-        logger = logging.getLogger(name)
-        vars(logger)["handle"] = partial(_route, logger, is_library_thread)
+        get_logger(name)
 
 
-def queued_logging() -> AbstractContextManager[None]:
-    """Queue the records of a block in which an application's thread may hold a shared lock, or work for others."""
-    return set_temporarily(_is_queuing, True)
+class _QueuedLogger(logging.Logger):
+    """Stands outside the hierarchy of loggers. The application configures its target."""
+
+    def __init__(self, target: logging.Logger) -> None:
+        super().__init__(target.name)
+        self._target = target
+
+    def isEnabledFor(self, level: int) -> bool:  # noqa: N802
+        return self._target.isEnabledFor(level)
+
+    def makeRecord(self, *arguments: Any, **named: Any) -> logging.LogRecord:  # noqa: N802
+        return self._target.makeRecord(*arguments, **named)
+
+    def handle(self, record: logging.LogRecord) -> None:
+        _enqueue(self._target, record)
 
 
 class QueuedHandler(logging.Handler):
@@ -76,9 +81,9 @@ class QueuedHandler(logging.Handler):
         return True
 
 
-def _route(logger: logging.Logger, must_queue: Callable[[], bool], record: logging.LogRecord) -> None:
+def _route(logger: logging.Logger, record: logging.LogRecord) -> None:
     """Replace a logger's `handle` method. A faulty handler does not fail the call that logs."""
-    if must_queue():
+    if is_library_thread():
         _enqueue(logger, record)
         return
     try:
@@ -91,12 +96,7 @@ def _route(logger: logging.Logger, must_queue: Callable[[], bool], record: loggi
 
 
 def _enqueue(logger: logging.Logger, record: logging.LogRecord) -> None:
-    handlers = _handlers_of(logger)
-    if any(map(_is_capturing, handlers)):
-        # A test may look at its records as soon as a call returns, so only the other handlers get theirs later.
-        _frozen(logger, [each if _is_capturing(each) else QueuedHandler(each) for each in handlers]).handle(record)
-    else:
-        process_queue().put(_frozen(logger, handlers).handle, record)
+    process_queue().put(_frozen(logger).handle, record)
 
 
 def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
@@ -104,18 +104,12 @@ def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
     return [*logger.handlers, *inherited]
 
 
-def _is_capturing(handler: logging.Handler) -> bool:
-    if type(handler) is logging.StreamHandler:
-        return type(handler.stream) is io.StringIO and not handler.filters
-    return type(handler).__module__ in _TEST_FRAMEWORKS
-
-
-def _frozen(logger: logging.Logger, handlers: list[logging.Handler]) -> logging.Logger:
-    """Return an unqueued copy of the logger that has only `handlers`, and that later configuration does not affect.
+def _frozen(logger: logging.Logger) -> logging.Logger:
+    """Return an unqueued copy of the logger, with all its present handlers, that later configuration does not affect.
 
     Calling the handlers directly would bypass subclasses of `Logger`, and the error trackers that patch that class.
     """
     frozen = object.__new__(type(logger))
-    vars(frozen).update(vars(logger), handlers=handlers, filters=list(logger.filters), propagate=False)
+    vars(frozen).update(vars(logger), handlers=_handlers_of(logger), filters=list(logger.filters), propagate=False)
     del vars(frozen)["handle"]
     return frozen

@@ -166,7 +166,7 @@ class Step:
         """Return the step as it appears in the status."""
         cause = self.cause
         line = self._usual_line()
-        # A program written for release 0.4 shows only the cause and the command, and must not hide the loss.
+        # A program that shows only the cause and the command must not hide the loss.
         if line and (loss := self.alternatives[0].loss):
             cause += f", and proceeding loses {loss.text}"
         return NextStep(
@@ -211,7 +211,7 @@ class Step:
         return hosts, step
 
     def _usual_line(self) -> str:
-        """Return the likeliest alternative as one shell command for `host`, in the format used since release 0.4."""
+        """Return the likeliest alternative as one shell command for `host`."""
         line = ""
         for command in self.alternatives[0].commands:
             if not command.usual_line:

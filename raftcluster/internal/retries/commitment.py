@@ -16,8 +16,6 @@ def committed(change: str) -> Iterator[None]:
     """
     try:
         yield
-    except InProgress:
-        raise
     except Unavailable as error:
         text = f"{change} is committed, but the command did not finish: {error.message}"
         raise InProgress(text, subject=error.subject, remedy="run the command again") from error

@@ -8,10 +8,8 @@ node or on a worker.
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import os
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar, copy_context
@@ -23,13 +21,11 @@ from uuid import UUID
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import ID_BYTES as ID_BYTES
-from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.internal.throttling.quiet_log import QuietLog
+from raftcluster.internal.host import ChosenId, derived_id
+from raftcluster.internal.retries.turns import Turns
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
-
-_warnings: Final = QuietLog(get_logger("raftcluster.once"))
 
 
 class _Ids:
@@ -44,14 +40,13 @@ class _Ids:
         self._numbers = count(1)
         self._drawn = 0
         self._process = os.getpid()
-        self._is_user_block = is_user_block
-        self._first_caller: object = None
+        self._turns = Turns() if is_user_block else None
 
-    def draw(self) -> bytes | None:
+    def draw(self, *, takes_turn: bool = True) -> bytes | None:
         if not self._is_usable():
             return None
-        if self._is_user_block:
-            self._warn_of_second_caller()
+        if takes_turn and self._turns is not None:
+            self._turns.take()
         number = next(self._numbers)
         self._drawn = number
         return self._id_at(number)
@@ -61,17 +56,6 @@ class _Ids:
 
     def _is_usable(self) -> bool:
         return self.is_open and os.getpid() == self._process
-
-    def _warn_of_second_caller(self) -> None:
-        caller = current_caller()
-        if self._first_caller is None:
-            self._first_caller = caller
-        elif caller is not self._first_caller:
-            _warnings.warning(
-                "several tasks or threads send commands in one `once` block. If their order can differ in a retry, "
-                "one command is applied twice and another is lost. Give each its own block, "
-                'such as `with once(f"{request}/{recipient}")`'
-            )
 
 
 _ids: Final[ContextVar[_Ids | None]] = ContextVar("raftcluster.request_ids", default=None)
@@ -96,11 +80,12 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
     A command whose id was used for another object or method is not applied, and raises `Rejected` with the code
     `id-reused`.
 
-    Concurrent tasks have no fixed order, so each needs its own block. The block does not cover a task that outlives it,
-    or a process that is forked inside it.
+    Concurrent tasks have no fixed order, so each needs its own block: a command of the second raises `Rejected`. Code
+    in the block may hand one step at a time to another task or thread, as `asyncio.wait_for` and
+    `asyncio.to_thread` do. The block does not cover a task that outlives it, or a process that is forked inside it.
 
-    The cluster keeps the results of its last 65,536 commands, up to 64 MiB in total. A command that is retried later
-    than that can be applied again, unless the same `Node` or `Worker` saw it end in `OutcomeUnknown`.
+    The cluster keeps each result for a day, whatever other traffic there is. A command that is retried later than that
+    can be applied again. While these results fill their 512 MiB, a new command in a block raises `Unavailable`.
 
     Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
 
@@ -117,7 +102,7 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
         ident = sha256(ident.encode("utf-8", "surrogatepass")).digest()[:ID_BYTES]
     first = ident.bytes if isinstance(ident, UUID) else ident
     check_request_id(first)
-    with _drawing_from(_Ids(partial(_derive, first, ""), is_user_block=True)):
+    with _drawing_from(_Ids(partial(_derive, ChosenId(first), ""), is_user_block=True)):
         yield
 
 
@@ -149,7 +134,8 @@ def _derive(first: bytes, name: str, number: int) -> bytes:
     """
     if number == 1:
         return first
-    return blake2b(first + name.encode(), digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
+    salt = number.to_bytes(ID_BYTES, "big")
+    return derived_id(first, blake2b(first + name.encode(), digest_size=ID_BYTES, salt=salt).digest())
 
 
 @contextmanager
@@ -169,15 +155,16 @@ def draws_one_id(method: F) -> F:
     """Decorate a method so that it uses exactly one id of a `once` block, however many commands it proposes."""
     name = method.__name__
 
-    def with_ids(arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        with ids_within(request_id(None), name):
+    def with_ids(ident: bytes | None, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        with ids_within(ident, name):
             return method(*arguments, **named)
 
     @wraps(method)
     def blocking(*arguments: Any, **named: Any) -> Any:
         if _ids.get() is None:
             return method(*arguments, **named)
-        return copy_context().run(with_ids, arguments, named)  # So that no interrupt can leave the inner ids active.
+        ident = request_id(None)
+        return copy_context().run(with_ids, ident, arguments, named)  # No interrupt can leave the inner ids active.
 
     @wraps(method)
     async def awaited(*arguments: Any, **named: Any) -> Any:
@@ -232,28 +219,24 @@ class RepeatedIds:
 
     def _id(self, number: int) -> bytes:
         if number not in self._drawn:
-            drawn = None if self._enclosing is None else self._enclosing.draw()
+            # The attempts run in a copy of the caller's context, where a turn would be lost to its later commands.
+            drawn = None if self._enclosing is None else self._enclosing.draw(takes_turn=False)
             self._drawn[number] = drawn or os.urandom(ID_BYTES)
         return self._drawn[number]
 
 
-def current_caller() -> object:
-    """Return the current asyncio task, or the current thread if there is none."""
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:  # No event loop runs on this thread.
-        task = None
-    return task or threading.current_thread()
-
-
-def from_uuid(given: bytes | UUID | None) -> bytes | None:
-    """Convert a request id given as a UUID to bytes. Return any other value unchanged."""
-    return given.bytes if isinstance(given, UUID) else given
+def chosen_id(given: bytes | UUID | None) -> bytes | None:
+    """Convert the `id` argument of a public call to a `ChosenId`. Return None or an invalid value unchanged."""
+    if isinstance(given, UUID):
+        return ChosenId(given.bytes)
+    if isinstance(given, bytes | bytearray | memoryview) and len(given) == ID_BYTES:
+        return ChosenId(given)
+    return given
 
 
 def check_request_id(given: object) -> None:
     """Raise `Rejected` unless `given` is a request id. The remedy explains how to create a valid one."""
-    if type(given) is bytes and len(given) == ID_BYTES:
+    if type(given) in (bytes, ChosenId) and len(cast(bytes, given)) == ID_BYTES:
         return
     if isinstance(given, str):
         remedy = f"derive one from the text: hashlib.sha256(text.encode()).digest()[:{ID_BYTES}]"

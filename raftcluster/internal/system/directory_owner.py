@@ -16,6 +16,7 @@ from __future__ import annotations
 import ctypes
 import os
 import pwd
+import shlex
 import stat
 import sys
 import threading
@@ -29,6 +30,9 @@ from raftcluster.errors import StorageRefusal
 from raftcluster.internal.closing import open_descriptor
 from raftcluster.internal.system.volumes import SYSTEM_NAMES, mount_points
 
+RAN_AS_ROOT: Final = "RAN_AS_ROOT"
+"""Marker file: root ran the node last, although `hand_over` has since given its files to the directory's owner."""
+
 _NO_GROUP: Final = 65_534
 _CAPABILITY_VERSION_3: Final = 0x20080522
 _CAP_DAC_READ_SEARCH: Final = 2
@@ -38,6 +42,8 @@ _SIGNS_OF_A_NODE: Final = {"certificates": "[0-9]*/node.*", "tables": "data.mdb"
 """Folders whose owner runs the node, each with a file that it must contain. A damaged or destroyed node lacks some."""
 _CORE_FILES: Final = ("*", "certificates/*", "certificates/*/*", "log/*", "tables/*", "local/*", "destroyed/*")
 """The files that any command may read. They are few, whereas an extension's folder may have any number."""
+_WRITTEN_AT_START: Final = ("STARTED", "certificates/*", "log/*", "tables/*", "local/*")
+"""Files of which a node creates or replaces at least one whenever it starts. No other command leaves them to root."""
 
 
 @dataclass(slots=True)
@@ -148,6 +154,38 @@ def other_owner(directory: Path) -> os.stat_result | None:
     return None
 
 
+def would_lock_out_owner(directory: Path) -> bool:
+    """Return True if this process is root, and a node that it ran would leave files that the node's user cannot use.
+
+    That is not so if root ran the node last. Such a node must keep starting.
+    """
+    if _owner(directory) is None or os.path.lexists(directory / RAN_AS_ROOT):
+        return False
+    return not _has_files_of_root(directory.resolve(), _WRITTEN_AT_START)
+
+
+def note_start_by_owner(directory: Path) -> None:
+    """Delete the marker `RAN_AS_ROOT`, unless it is root that starts the node in another user's directory."""
+    if _owner(directory) is None:
+        with suppress(OSError):  # A stale marker only turns a refusal into an alarm.
+            (directory / RAN_AS_ROOT).unlink()
+
+
+def check_may_run_node(directory: Path) -> None:
+    """Raise `StorageRefusal` if `would_lock_out_owner`."""
+    if would_lock_out_owner(directory):
+        raise StorageRefusal(
+            f"{directory} belongs to another user, who could not use the files that root's node would write",
+            subject=str(directory),
+            remedy=owner_remedy(directory),
+        )
+
+
+def owner_remedy(directory: Path) -> str:
+    """Return the advice for root, who runs a node in another user's directory."""
+    return f"run the node as that user, or give it to root: chown -R root: {shlex.quote(f'{directory}/')}"
+
+
 def hand_over(directory: Path) -> None:
     """Give the files that root has left in another user's data directory to that user, as the service's start does."""
     if (owner := _owner(directory)) is None:
@@ -155,8 +193,12 @@ def hand_over(directory: Path) -> None:
     with suppress(OSError), open_descriptor(directory, os.O_DIRECTORY) as top:
         if os.fstat(top).st_uid != owner.st_uid and not _is_shared(os.fstat(top)):  # The path leads elsewhere by now.
             return
-        if not _is_data_directory(set(os.listdir(top)).difference(SYSTEM_NAMES)):
+        names = set(os.listdir(top)).difference(SYSTEM_NAMES)
+        if not _is_data_directory(names):
             return
+        if "STARTED" in names and _has_files_of_root(directory.resolve(), _WRITTEN_AT_START):
+            with suppress(OSError):  # With O_EXCL, no link is followed.
+                os.close(os.open(RAN_AS_ROOT, os.O_CREAT | os.O_EXCL, 0o600, dir_fd=top))
         mounts = mount_points()
         for _, folders, files, parent in os.fwalk(dir_fd=top):
             folders[:] = set(folders).difference(SYSTEM_NAMES)

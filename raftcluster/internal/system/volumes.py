@@ -11,6 +11,8 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
+from raftcluster.internal.system.file_status import path_within
+
 FSTAB: Final = "/etc/fstab"
 SYSTEM_NAMES: Final = ("lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group")
 """Entries that belong to the file system: those of ext4 and XFS, NFS filers, snapper, ZFS, and disk quotas."""
@@ -57,6 +59,15 @@ def filesystem_of(path: Path) -> tuple[str, list[str]]:
             filesystem, *_, options = os.fsdecode(line.partition(b" - ")[2]).split(" ")
             return filesystem, options.split(",")
     return "", []
+
+
+def is_temporary(path: Path) -> bool:
+    """Return True if `path` is in /tmp or in TMPDIR. Nobody expects data there to last, so any file system will do.
+
+    `tempfile.gettempdir` is not asked, because its last resort is the working directory.
+    """
+    folders = ("/tmp", os.environ.get("TMPDIR"))
+    return any(folder and path_within(path, Path(folder)) is not None for folder in folders)
 
 
 def own_names(folder: Path) -> set[str]:

@@ -1,1 +1,1 @@
-"""Rules about time: how timeouts scale with distance, and how jumps of the wall clock are handled."""
+"""Rules about time: the clock of leases, how timeouts scale with distance, and how clock jumps are handled."""

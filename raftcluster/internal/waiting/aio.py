@@ -20,8 +20,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import Context
 from functools import wraps
+from operator import methodcaller
 from typing import Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
@@ -252,27 +253,31 @@ class Followers:
     """
 
     def __init__(self) -> None:
-        self._known: WeakSet[Signalled] = WeakSet()
+        self._known: WeakKeyDictionary[Any, tuple[Callable[[Any], None], Callable[[Any], None]]] = WeakKeyDictionary()
         self._lock = threading.RLock()  # Reentrant, because a signal handler may make a nested call.
 
     def add(self, one: K) -> K:
         """Register an iteration, and return it."""
-        with self._lock:
-            self._known.add(one)
+        self.add_with(one, methodcaller("signal"), methodcaller("close"))
         return one
+
+    def add_with(self, one: T, signal: Callable[[T], None], close: Callable[[T], None]) -> None:
+        """Register an object whose methods for this are private. `signal` and `close` are those methods, unbound."""
+        with self._lock:
+            self._known[one] = signal, close
 
     def signal(self, index: int = 0) -> None:
         """Wake all iterations without waiting. Ignores `index`, so it can serve as a `Host.on_apply` callback."""
         with self._lock:
-            for each in list(self._known):
-                each.signal()
+            for each, (signal, _) in list(self._known.items()):
+                signal(each)
 
     def close(self) -> None:
         """End all iterations."""
         with self._lock:
-            known = list(self._known)
-        for each in known:
-            each.close()
+            known = list(self._known.items())
+        for each, (_, close) in known:
+            close(each)
 
 
 # ---- event loops on threads

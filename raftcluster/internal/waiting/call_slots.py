@@ -16,13 +16,10 @@ from contextlib import asynccontextmanager
 from typing import Final
 from weakref import WeakValueDictionary
 
-from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.errors import OutcomeUnknown, TryAgain, Unavailable
 
 CALLS_AT_ONCE: Final = 24
-"""Maximum number of concurrent calls of each kind per event loop.
-
-The limit is low because a node that runs release 0.4 accepts only 64 calls at a time from one worker.
-"""
+"""Maximum number of concurrent calls of each kind per event loop."""
 
 
 class SlotQueue:
@@ -74,7 +71,7 @@ class SlotQueue:
 
     def release(self, error: BaseException | None) -> None:
         """Release the slot of a finished call. `error` is the call's error, or None if it succeeded."""
-        if isinstance(error, Unavailable):
+        if isinstance(error, Unavailable) and not isinstance(error, TryAgain):  # A `TryAgain` is an answer.
             self._last_error = copy.copy(error)  # The copy has no traceback, which would keep this object alive.
         elif not isinstance(error, OutcomeUnknown | asyncio.CancelledError):
             self._last_error = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
@@ -14,32 +14,38 @@ from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle, Iteration
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 RETRY_SECONDS: Final = 0.2
 FAILURE_SECONDS: Final = 1.0
 """Seconds between polls of the leader's name. Polling is needed because a node sends no signal when it fails."""
 
 
-class Leaders(Followers):
+class LeadersInternals(NamedTuple):
+    """The private members of `Leaders` that its node uses."""
+
+    followers: Followers
+
+
+class Leaders:
     """A node's streams of leader changes, and their callbacks. Thread-safe."""
 
     def __init__(self, leader: Callable[[], str | None]) -> None:
         """Create the streams. `leader` returns the name of the current leader, or None."""
-        super().__init__()
+        self._followers = Followers()
         self._leader = leader
         # A single thread that queries the node on behalf of all `awatch` streams.
-        self._relay: LeaderCallback | None = None
+        self._relay: LeaderThread | None = None
         self._relay_lock = threading.Lock()
         self._relayed: Value = None
         self._relay_followers = Followers()
 
     def watch(self) -> Iteration[Value]:
         """Return a stream that yields {"leader": name or None} immediately, and again whenever the leader changes."""
-        return self.add(Iteration(_Cursor(lambda: {"leader": self._leader()}, FAILURE_SECONDS)))
+        return self._followers.add(Iteration(_Cursor(lambda: {"leader": self._leader()}, FAILURE_SECONDS)))
 
     def awatch(self) -> AsyncIteration[Value]:
         """The asyncio version of `watch`, which costs nothing while the leader is unchanged.
@@ -48,18 +54,22 @@ class Leaders(Followers):
         """
         with self._relay_lock:
             if self._relay is None:
-                self._relay = self.add(LeaderCallback(self.watch, self._on_leader, name="leader-relay"))
+                self._relay = self._followers.add(LeaderThread(self.watch, self._on_leader, name="leader-relay"))
         return self._relay_followers.add(AsyncIteration(_Cursor(lambda: self._relayed, None)))
 
     def close(self) -> None:
         """End all streams and callbacks."""
-        super().close()
+        self._followers.close()
         self._on_leader(None)
         self._relay_followers.close()
 
     def _on_leader(self, leader: str | None) -> None:
         self._relayed = {"leader": leader}
         self._relay_followers.signal()
+
+    @property
+    def _internals(self) -> LeadersInternals:
+        return LeadersInternals(self._followers)
 
 
 class _Cursor:
@@ -99,8 +109,22 @@ class _Cursor:
         return None
 
 
-class LeaderCallback(Background, Closing):
+class LeaderCallback(Closing):
     """The handle returned by `on_leader`. Close it or leave its `with` block to stop the callbacks. Thread-safe."""
+
+    def __init__(self, thread: LeaderThread) -> None:
+        self._thread = thread
+
+    def close(self) -> None:
+        """Stop the callbacks, and wait up to 2 s for a running one to finish.
+
+        May be called from the callback itself. Idempotent.
+        """
+        self._thread.close()
+
+
+class LeaderThread(Background):
+    """The thread that passes each change of the leader to a callback."""
 
     def __init__(
         self, watch: Callable[[], Iteration[Value]], callback: Callable[[str | None], object], *, name: str = "leader"
@@ -119,10 +143,7 @@ class LeaderCallback(Background, Closing):
         """Do nothing, because the stream receives the signal. `Followers` requires this method."""
 
     def close(self) -> None:
-        """Stop the callbacks, and wait up to 2 s for a running one to finish.
-
-        May be called from the callback itself. Idempotent.
-        """
+        """End the stream as well as the thread. See `LeaderCallback.close`."""
         self._closed.set()
         if self._items is not None:
             self._items.close()

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from raftcluster.errors import OutcomeUnknown, Refusal, Unavailable
+from raftcluster.errors import OutcomeUnknown, Refusal, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import RepeatedIds
 from raftcluster.internal.system import forks
@@ -31,7 +31,7 @@ from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, as_co
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.05
-"""Interval at which the first waiter in a queue polls if changes are not signaled, as with a node of release 0.2."""
+"""Interval at which the first waiter in a queue polls if changes are not signaled."""
 RETRY_SECONDS: Final = 0.1
 """Delay before a waiter retries when the cluster or the node did not answer."""
 SHORTEST_PAUSE_SECONDS: Final = 0.01
@@ -180,6 +180,8 @@ class Lines:
                         await wake.sleep(SHORTEST_PAUSE_SECONDS)
                     elif pause := await self._pause(line, waiter):
                         await wake.wait(min(pause, end - time.monotonic()))
+                except TryAgain:  # The cluster has answered. The cause, such as an upgrade, may last for long.
+                    raise
                 except Unavailable:
                     if time.monotonic() >= end:
                         raise
@@ -194,7 +196,7 @@ class Lines:
                 try:
                     with ids.attempt():
                         return await waiter.attempt(unknown is not None)
-                except NotRepeatable:
+                except (NotRepeatable, TryAgain):
                     raise
                 except OutcomeUnknown as error:
                     # The first attempt is older than the retained results, so no retry can find its outcome.

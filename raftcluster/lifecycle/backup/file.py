@@ -53,7 +53,7 @@ _SYNC_BYTES: Final = 8 * limits.MIB
 """Bytes written between syncs. A single sync of gigabytes at the end would stall a node on the same disk."""
 FORMAT: Final = 1
 FORMAT_WITH_FILES: Final = 2
-"""Format of backups made `with_mail`. All other backups use `FORMAT`, so that older releases can still read them."""
+"""Format of backups made `with_mail`. All other backups use `FORMAT`."""
 _FIRST_LINE: Final = b"raftcluster backup %d\n"
 MAGIC: Final = _FIRST_LINE % FORMAT
 PIECE_BYTES: Final = 128 * limits.KIB

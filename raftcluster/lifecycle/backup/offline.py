@@ -128,7 +128,7 @@ class StoppedNode(Closing):
         """Yield the keys and values of the table `name`, given as `MACHINE.TABLE`."""
         machine, _, table = name.partition(".")
         start = b""
-        while rows := self.applier.tables(machine).scan(table, start):
+        while rows := self.applier.tables(machine).scan(table, start, limit=limits.SCAN_ROWS):
             yield from rows
             last_key, _ = rows[-1]
             start = last_key + b"\0"
@@ -177,7 +177,7 @@ class StoppedNode(Closing):
         audited = audit_trail.read_count(tables)
         kept = {key: row for key in (b"enabled", FORMER_PRODUCT) if (row := tables.get(FACTS, key)) is not None}
         for table in (each for each in machine.tables if each != audit_trail.AUDIT):
-            while rows := tables.scan(table):
+            while rows := tables.scan(table, limit=limits.SCAN_ROWS):
                 for key, _ in rows:
                     tables.delete(table, key)
         machine.apply(genesis, tables, now)

@@ -86,7 +86,7 @@ _DECISION: Final[dict[str, type]] = {
 }
 """The fields of recover.json, with their types. "why" is [author, reason].
 
-Older versions omit "why", "observers", `GIVEN_UP` and `FORMER_KEYS`.
+A file that an older version has written may lack "why", "observers", `GIVEN_UP` and `FORMER_KEYS`.
 """
 
 _Answers = dict[str, DataLoss | None]
@@ -292,8 +292,8 @@ def recover(
     Raises:
         Rejected: `confirm` is not the cluster's name (code `not-confirmed`), a majority or a recovered member answers
             (`quorum-alive`), this node is the only voter and can start (`quorum-not-lost`), it was removed (`removed`),
-            it has no state (`nothing-to-recover`), its tombstone is signed (`destroyed`), or a member that
-            answers has later changes (`only-there`).
+            it has no state (`nothing-to-recover`), or its tombstone is signed (`destroyed`).
+        TryAgain: A member that answers has later changes (code `only-there`).
         StorageRefusal, StorageFailed, DataVersion: The data cannot be used, as for `backup.preview`.
         StorageFull: There is not enough disk space for the new state.
         Refusal: The process that creates the certificates cannot be run.
@@ -568,7 +568,7 @@ def _execute(
     node: dict[str, Any],
     state: StoppedNode,
     decision: dict[str, Any],
-    outlet: SystemLog | None,
+    system_log: SystemLog | None,
 ) -> Recovered:
     me = node["node_id"]
     generation = decision["generation"]
@@ -606,7 +606,7 @@ def _execute(
     if Part.RECEIPTS in state.examination.faults:  # The former cluster's receipts no longer apply.
         directory.remove(Part.RECEIPTS)
     removed = list(decision["removed"])
-    with closing(Recorder(EventLog(directory.events), about, outlet)) as events:
+    with closing(Recorder(EventLog(directory.events), about, system_log)) as events:
         author, reason = decision["why"]
         events.note(
             "cluster-recovered",

@@ -40,7 +40,7 @@ from raftcluster.internal.timing.time_jumps import LARGE_JUMP_MS, check_today, d
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, summarize
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
-from raftcluster.lifecycle.bootstrap import firewall_record, own_addresses
+from raftcluster.lifecycle.bootstrap import check_volume, firewall_record, own_addresses
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.own_name import name_among
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
@@ -144,6 +144,7 @@ def restore(
     name_notes: list[str] = []
     node = _own_name(summary, Path(path), name_notes.append) if node is None else plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
+    check_volume(path, listen)
     before = firewall_record(listen, firewall, progress)
     check_name(node)
     check_address(*advertise)
@@ -165,6 +166,7 @@ def restore(
         for note in name_notes:
             progress(note)
         _clear(directory)
+        directory.record_folders(folder for each in chosen for folder in each.folders)
         machine_record.write(directory, machine_record.MachineRecord(summary.schema))
         install(directory, file, summary.sha256, kinds, occasionally(progress))
         with StoppedNode(directory, everything, ()) as state:

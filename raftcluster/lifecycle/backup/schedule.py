@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -27,9 +28,10 @@ from raftcluster.internal.concurrency.background import BackgroundTask
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.plain_arguments import plain_arguments
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.private import internals
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.lifecycle.backup.file import Summary, save, summarize
+from raftcluster.lifecycle.backup.file import save, summarize
 from raftcluster.storage.directory import sync_directory
 
 BACKUP_LOOK_SECONDS: Final = 60.0
@@ -44,7 +46,7 @@ It is long enough to cover the wait for a checkpoint, or a slow fsync.
 """
 
 
-log = get_logger("raftcluster.backup")
+log = get_queued_logger("raftcluster.backup")
 
 KEY: Final = "local/raftcluster/backup-schedule"
 DAY: Final = 86_400
@@ -60,16 +62,15 @@ class _Schedule(NamedTuple):
     keep: int
     with_mail: bool
 
-    def stored(self) -> dict[str, Value]:
-        """Return the value to store under `KEY`. Omits `with_mail` unless it is set, because version 0.2 rejects it."""
-        return {name: value for name, value in self._asdict().items() if name != "with_mail" or value}
-
 
 def _checked(value: Value) -> _Schedule:
-    """Validate and return the schedule in a value of `KEY`. Raises `Rejected`."""
+    """Validate and return the schedule in a value of `KEY`. Raises `Rejected`.
+
+    Releases before 2.0 stored `with_mail` only if it was true. Their other schedules get the default.
+    """
     if not isinstance(value, dict) or {*value, "with_mail"} != set(_Schedule._fields):
         raise invalid(KEY, value, "use `raftcluster backup schedule`")
-    folder, every, keep, with_mail = (value.get(name, False) for name in _Schedule._fields)
+    folder, every, keep, with_mail = (value.get(name, True) for name in _Schedule._fields)
     if not isinstance(folder, str) or not os.path.isabs(folder) or "\0" in folder:
         raise invalid("folder", folder, "give an absolute path")
     if not isinstance(every, (int, float)) or not 60 <= every <= 366 * DAY:
@@ -79,6 +80,15 @@ def _checked(value: Value) -> _Schedule:
     if not isinstance(with_mail, bool):
         raise invalid("with_mail", with_mail, "give True or False")
     return _Schedule(folder, every, keep, with_mail)
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduledBackupsInternals:
+    """The private members of `ScheduledBackups` that its node uses."""
+
+    alarms: Callable[[], dict[str, str]]
+    start: Callable[[], None]
+    close: Callable[[], None]
 
 
 @plain_arguments()
@@ -118,10 +128,10 @@ class ScheduledBackups:
         # The alarm text while the newest backup lacks files.
         self._incomplete = ""
         self._has_waited = False
-        local.guard(KEY, lambda values: [_checked(each) for each in values.values()], self._on_changed)
+        internals(local).guard(KEY, lambda values: [_checked(each) for each in values.values()], self._on_changed)
 
     def schedule(
-        self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = False
+        self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = True
     ) -> dict[str, Value]:
         """Write backups to a folder at regular intervals. The schedule replaces any earlier one, and survives restarts.
 
@@ -152,7 +162,7 @@ class ScheduledBackups:
                 subject=wanted.folder,
                 remedy=_folder_remedy(Path(wanted.folder), error),
             ) from error
-        self._local.set(KEY, wanted.stored())
+        self._local.set(KEY, wanted._asdict())
         return self.status()
 
     def cancel(self) -> None:
@@ -169,21 +179,23 @@ class ScheduledBackups:
         if (wanted := self._stored()) is None:
             return {}
         files: dict[Path, float] = {}
-        with suppress(OSError):  # The backup thread reports the error.
-            files = self._files(wanted)
-        due = max(self._clock(), _due(wanted, files))
         failure = self._failure or self._incomplete
+        try:
+            files = self._files(wanted)
+        except OSError as error:
+            failure = self._failure or f"the backups cannot be listed: {error}"
+        due = max(self._clock(), _due(self._effective(wanted), files))
         return {**wanted._asdict(), "files": [each.name for each in files], "next": due, "failure": failure}
 
     aschedule = twin(schedule)
     acancel = twin(cancel)
     astatus = twin(status)
 
-    def troubles(self) -> dict[str, str]:
+    def _alarms(self) -> dict[str, str]:
         """Return the messages of the active alarms, by code."""
         return {"backup": failure} if (failure := self._failure or self._incomplete) else {}
 
-    def start(self) -> None:
+    def _start(self) -> None:
         """Start following the stored schedule, if there is one."""
         self._is_open = True
         with suppress(RaftclusterError):  # If it cannot be read, the thread reports that.
@@ -197,8 +209,12 @@ class ScheduledBackups:
         self._task.close()
 
     def _stored(self) -> _Schedule | None:
-        value = self._local.values(KEY).get(KEY)
+        value = internals(self._local).values(KEY).get(KEY)
         return None if value is None else _checked(value)
+
+    def _effective(self, wanted: _Schedule) -> _Schedule:
+        """Return the schedule to follow. Where no extension keeps files, a plain backup is whole."""
+        return wanted if self._kinds else wanted._replace(with_mail=False)
 
     def _on_changed(self) -> None:
         if self._is_open:
@@ -210,7 +226,7 @@ class ScheduledBackups:
         try:
             if wanted := self._stored():
                 with self._job.step():
-                    pause = min(pause, self._follow(wanted))
+                    pause = min(pause, self._follow(self._effective(wanted)))
             else:
                 self._incomplete = ""
             self._failure = ""
@@ -263,24 +279,12 @@ class ScheduledBackups:
             sync_directory(folder)
             log.error("%s: %s", file, error)
         try:
-            summary = summarize(file, progress=lambda _: self._advance())
+            summarize(file, progress=lambda _: self._advance())
         except RaftclusterError:
             file.unlink()
             raise
         log.info("backup written to %s", file)
-        if not with_mail:
-            self._warn_of_files_left_out(summary)
         return file
-
-    def _warn_of_files_left_out(self, summary: Summary) -> None:
-        for kind in self._kinds:
-            if count := summary.rows.get(kind.table):
-                log.warning(
-                    "%s has the records of %d %s, but not their files: see `raftcluster backup schedule --with-mail`",
-                    summary.path,
-                    count,
-                    kind.name,
-                )
 
     def _pieces(self, with_mail: bool) -> Generator[bytes]:
         for piece in self._content(with_mail):
@@ -299,13 +303,17 @@ class ScheduledBackups:
         A backup with a timestamp in the future was written while the clock was ahead, and is ignored.
         """
         times = {each: self._time_of(each.name) for each in sorted(Path(wanted.folder).iterdir())}
-        return {each: at for each, at in times.items() if at and at <= self._clock() and each.stat().st_size}
+        return {each: at for each, at in times.items() if at and at <= self._clock() and _has_content(each)}
 
     def _time_of(self, name: str) -> float | None:
         for ending in (_PLAIN, _WITH_MAIL, _INCOMPLETE):
             with suppress(ValueError):
                 return datetime.strptime(name, self._name_format + ending).replace(tzinfo=UTC).timestamp()
         return None
+
+    @property
+    def _internals(self) -> ScheduledBackupsInternals:
+        return ScheduledBackupsInternals(self._alarms, self._start, self.close)
 
 
 def _folder_remedy(folder: Path, error: OSError) -> str:
@@ -332,6 +340,13 @@ def _check_not_private(folder: str) -> None:
             subject=folder,
             remedy="choose a persistent folder: raftcluster backup schedule /var/backups/raftcluster",
         )
+
+
+def _has_content(file: Path) -> bool:
+    try:
+        return file.stat().st_size > 0
+    except FileNotFoundError:  # The backup thread has just deleted it as outdated.
+        return False
 
 
 def _is_incomplete(file: Path) -> bool:

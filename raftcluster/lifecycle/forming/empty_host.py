@@ -16,10 +16,12 @@ from typing import Any, Final, NamedTuple
 from raftcluster.errors import (
     AddressInUse,
     MissingPrivilege,
+    OutcomeUnknown,
     RaftclusterError,
     Refusal,
     Rejected,
     StorageRefusal,
+    TryAgain,
     Unavailable,
 )
 from raftcluster.hosts.addresses import is_address
@@ -34,7 +36,7 @@ from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, FormingAnswer, Question
-from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.lifecycle.forming.roster import Roster, check_secret_is_private
 from raftcluster.lifecycle.own_name import named_like_this_host
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
 from raftcluster.membership.reporting.two_hosts import two_hosts_note
@@ -48,7 +50,7 @@ from raftcluster.transport.handshake import JOIN, NO_CLUSTER
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.mint import mint
 from raftcluster.transport.ports import Address, Identity
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 FORMING_RETRY_SECONDS: Final = 5.0
 """Delay before an empty host asks again after a peer refused its secret. A member logs every such refusal.
@@ -114,7 +116,7 @@ class EmptyHost:
             on_waiting: Called with each new reason for waiting, and again every `FORMING_LOG_SECONDS` while it lasts.
 
         Raises:
-            Refusal: This host is not on the list, or its port, directory or firewall cannot be used.
+            Refusal: This host is not on the list, or its port, directory, firewall or secret cannot be used.
         """
         self._path = path
         self._roster = roster
@@ -136,7 +138,10 @@ class EmptyHost:
         # Why the last join failed. The next attempt waits until `_join_at`.
         self._failure = ""
         self._firewall_remedies: list[str] = []
-        self._adopt_entry(*roster.own_entry())
+        name, listen = roster.own_entry()
+        bootstrap.check_volume(path, listen)
+        check_secret_is_private(roster)
+        self._adopt_entry(name, listen)
         DataDirectory.begin(path, is_empty).close()
         if not self._destroyed_reason():
             mark.note_roster()
@@ -365,7 +370,8 @@ class EmptyHost:
         except (StorageRefusal, MissingPrivilege, AddressInUse):
             raise
         except RaftclusterError as error:
-            least = limits.FORMING_SECONDS if isinstance(error, Unavailable) else FORMING_RETRY_SECONDS
+            is_transient = isinstance(error, Unavailable | OutcomeUnknown) and not isinstance(error, TryAgain)
+            least = limits.FORMING_SECONDS if is_transient else FORMING_RETRY_SECONDS
             self._backoff = min(max(least, 2 * self._backoff), FORMING_BACKOFF_SECONDS)
             self._join_at = time.monotonic() + self._backoff
             self._failure = f"joining failed; retrying in {self._backoff:g} s: {error}"
@@ -380,7 +386,7 @@ class EmptyHost:
             mesh.start({JOIN: self._serve})
             yield
 
-    def _serve(self, stream: Stream) -> None:
+    def _serve(self, stream: TlsStream) -> None:
         challenge = secrets.token_bytes(NONCE_BYTES)
         stream.send({"nonce": challenge})
         message = stream.receive(limits.HANDSHAKE_SECONDS)
@@ -389,7 +395,7 @@ class EmptyHost:
                 stream.send({"answer": find_tombstone(self._path, field(message, "tombstone", str))})
             else:
                 protocol.answer(self._roster, stream, challenge, field(message, "form", list), self._decide)
-        except Rejected as error:
+        except (Rejected, Refusal) as error:
             stream.close_with({"refused": error.code, "text": error.message, "remedy": error.remedy})
 
     def _decide(self, question: Question) -> FormingAnswer:

@@ -21,15 +21,16 @@ from contextlib import closing
 from typing import Final, NamedTuple
 
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field, refusal
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import expect
 from raftcluster.transport.certificates import Token, certificate_hash
 from raftcluster.transport.connect import dial_any_cluster
+from raftcluster.transport.handshake import check_member_version
 from raftcluster.transport.ports import Address
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 EMPTY: Final = "empty"
 MEMBER: Final = "member"
@@ -40,8 +41,7 @@ OTHER_SECRET: Final = "other-secret"
 WITHOUT_MAIL: Final = " without mail"
 """Suffix of `Question.listing` from a host that would found a cluster without mail.
 
-A suffix is used because a host running release 0.2 would reject an extra field as malformed. Given the suffix, such a
-host reports that the lists differ, and waits.
+It is a suffix, because a question has a fixed number of fields.
 """
 
 
@@ -74,6 +74,7 @@ def ask(roster: Roster, address: Address, origin: str, question: Question) -> Fo
         RaftclusterError: The connection failed, as for `dial_any_cluster`.
     """
     with closing(dial_any_cluster(address, origin)) as stream:
+        check_member_version(stream.greeting)  # Before the question, which may make it replace a member.
         challenge = field(stream.receive(), "nonce", bytes)
         asked = pack([secrets.token_bytes(NONCE_BYTES), *question])
         exchange = [challenge, certificate_hash(stream.peer_certificate or b""), asked]
@@ -81,7 +82,7 @@ def ask(roster: Roster, address: Address, origin: str, question: Question) -> Fo
         reply = stream.receive()
     if isinstance(reply, dict) and "refused" in reply:
         error = refusal(reply)
-        if isinstance(error, Rejected) and error.code != OTHER_SECRET:
+        if isinstance(error, Rejected | TryAgain) and error.code != OTHER_SECRET:
             raise rejected(OTHER_SECRET, "its node runs without a secret", remedy="give it the same three settings")
         raise error
     answered, proof = expect(field(reply, "answer", list), (bytes, bytes))
@@ -90,7 +91,7 @@ def ask(roster: Roster, address: Address, origin: str, question: Question) -> Fo
 
 
 def answer(
-    roster: Roster, stream: Stream, challenge: bytes, form: Value, decide: Callable[[Question], FormingAnswer]
+    roster: Roster, stream: TlsStream, challenge: bytes, form: Value, decide: Callable[[Question], FormingAnswer]
 ) -> None:
     """Verify the question in `form` and, if it is about the same cluster, reply with the result of `decide`.
 

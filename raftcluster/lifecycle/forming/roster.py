@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import grp
 import hmac
 import os
@@ -10,6 +11,7 @@ import re
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, Self
 
 from raftcluster.codec import Value, pack
@@ -18,14 +20,13 @@ from raftcluster.hosts.addresses import canonical, is_address, is_host
 from raftcluster.hosts.discovery.candidate import PORT
 from raftcluster.hosts.firewall.reconciler import addresses_of
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import invalid, plain_name, read_limited, to_address, to_names, to_text
+from raftcluster.internal.arguments import invalid, plain_name, read_limited, to_address, to_names
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.bootstrap import is_loopback
 from raftcluster.lifecycle.own_name import named_like_this_host
 from raftcluster.membership.changes.address_change import is_wildcard, listening_for
 from raftcluster.membership.state.tables import check_address, check_name
-from raftcluster.storage.directory import open_file
+from raftcluster.storage.directory import open_file, refusals
 from raftcluster.transport import sockets
 from raftcluster.transport.handshake import ROSTER
 from raftcluster.transport.ports import Address
@@ -34,12 +35,11 @@ SECRET_FILE_BYTES: Final = 4 * KIB
 """Maximum size of the file that contains the hosts' shared secret."""
 
 
-log = get_logger("raftcluster.forming")
-
 SECRET_BYTES: Final = 32
 _MIN_DISTINCT_BYTES: Final = 8
 _PLACEHOLDER: Final = re.compile(rb"\{\{.*\}\}|<%.*%>|\A\$\{.*\}\Z|\A\$\(.*\)\Z")
 """Matches an unexpanded Jinja, Helm, ERB or shell variable."""
+_ASCII_OR_NBSP: Final = re.compile(rb"[\0-\x7f\xa0]*")
 _NEW_SECRET: Final = "generate one with `openssl rand -hex 32`, and copy it to every host"
 _PEERS: Final = "list the hosts as HOST, HOST:PORT or NAME=HOST:PORT, separated by commas"
 
@@ -62,6 +62,8 @@ class Roster:
     """False to found a cluster without mail. A host that joins an existing cluster adopts that cluster's choice."""
     observers: frozenset[str] = frozenset()
     """The names of the `hosts` that join as observers."""
+    _public_file: str = field(default="", repr=False, compare=False)
+    """The secret's file, if every user of this host has access to it."""
 
     @classmethod
     def read(
@@ -105,8 +107,10 @@ class Roster:
         if len(observing) > limits.OBSERVERS:
             remedy = f"list at most {limits.OBSERVERS}"
             raise Rejected(f"{len(observing)} observers are listed", subject="observers", remedy=remedy)
-        secret = _secret(os.fspath(secret_file))
-        return cls(name, hosts, secret, node and plain_name(node), address, firewall, mail, observing)
+        file = os.fspath(secret_file)
+        secret = _secret(file)
+        public_file = file if _is_public(Path(file)) else ""
+        return cls(name, hosts, secret, node and plain_name(node), address, firewall, mail, observing, public_file)
 
     @property
     def voters(self) -> list[str]:
@@ -131,10 +135,10 @@ class Roster:
     def check_new_secret(self) -> None:
         """Raise `Refusal` if the secret is too easy to guess for a new cluster.
 
-        An existing cluster with such a secret keeps running with a warning, since release 0.2 accepted such secrets.
+        An existing cluster with such a secret keeps running, and raises the alarm `exposed`.
         """
-        if weakness := _weakness(self.secret):
-            raise Refusal(f"the secret is too weak: {weakness}", subject="secret-file", remedy=_NEW_SECRET)
+        if error := _weak_secret_error(self.secret):
+            raise error
 
     @property
     def hello(self) -> dict[str, Value]:
@@ -227,15 +231,10 @@ def _hosts(given: str | Sequence[str], setting: str, earlier: dict[str, Address]
 
 
 def _secret(file: str) -> bytes:
-    """Read and validate the secret in `file`.
-
-    If the content is text, its encoding and whitespace are ignored, because editors and templates change them. Binary
-    content is used as is.
-    """
+    """Read and validate the secret in `file`, and return its key."""
     try:
         with open_file(file) as opened:
-            secret = read_limited(opened, SECRET_FILE_BYTES, _NEW_SECRET, file)
-            is_public = os.fstat(opened.fileno()).st_mode & 0o004
+            secret = _to_key(read_limited(opened, SECRET_FILE_BYTES, _NEW_SECRET, file))
     except OSError as error:
         if re.fullmatch(r"(?!/)[A-Za-z0-9+/=]{32,}", file):
             file = "(its name looks like the secret itself)"
@@ -243,17 +242,61 @@ def _secret(file: str) -> bytes:
         raise Refusal(
             f"the secret file {file} cannot be read: {error.strerror}", subject="secret-file", remedy=remedy
         ) from None
-    text = "".join(to_text(secret).split())
-    if text.isprintable() and (text.isascii() or text.encode() in b"".join(secret.split())):
-        secret = text.encode()
     if len(secret) < SECRET_BYTES or len(set(secret)) < _MIN_DISTINCT_BYTES:
         problem = f"it needs {SECRET_BYTES} random bytes or characters"
         raise Refusal(f"the secret in {file} is too weak: {problem}", subject="secret-file", remedy=_NEW_SECRET)
-    if weakness := _weakness(secret):
-        log.warning("the secret in %s is too weak: %s; %s", file, weakness, _NEW_SECRET)
-    if is_public:
-        log.warning("every user of this host can read the secret %s, and so join the cluster: use a private file", file)
     return secret
+
+
+def _is_public(file: Path) -> bool:
+    """Return True if every user of this host can read or change `file`. A private folder above it prevents that."""
+    real = file.resolve()
+    with refusals(file):
+        return bool(real.stat().st_mode & 0o006) and all(each.stat().st_mode & 0o001 for each in real.parents)
+
+
+def secret_faults(roster: Roster) -> list[Refusal]:
+    """Return an error for each way in which another user could learn the roster's secret."""
+    return [each for each in (_public_secret_error(roster), _weak_secret_error(roster.secret)) if each]
+
+
+def check_secret_is_private(roster: Roster) -> None:
+    """Raise `Refusal` if every user of this host has access to the secret's file."""
+    if error := _public_secret_error(roster):
+        raise error
+
+
+def _public_secret_error(roster: Roster) -> Refusal | None:
+    if not (file := roster._public_file):  # noqa: SLF001
+        return None
+    return Refusal(
+        f"every user of this host has access to the secret {file}, and so can join the cluster",
+        subject="secret-file",
+        remedy=f"give the file to the node's user or group, and run chmod o= {shlex.quote(file)}; "
+        "mount a container's secret with the mode 0440",
+    )
+
+
+def _weak_secret_error(secret: bytes) -> Refusal | None:
+    if not (weakness := _weakness(secret)):
+        return None
+    return Refusal(f"the secret is too weak: {weakness}", subject="secret-file", remedy=_NEW_SECRET)
+
+
+def _to_key(content: bytes) -> bytes:
+    """Return the key for the content of a secret file. Running clusters depend on every case, so none may change.
+
+    A secret is any bytes, so it is not decoded like a text file, which could be rejected. Printable characters count
+    without their encoding and whitespace, because editors and templates change those. Other content is used as is.
+    """
+    lines = content.replace(codecs.BOM_UTF8, b"").splitlines(keepends=True)
+    narrow = b"".join(line.replace(b"\xa0", b" ") if _ASCII_OR_NBSP.fullmatch(line) else line for line in lines)
+    wide = (content.decode(each, "replace") for each in ("utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"))
+    for reading in (narrow.decode(errors="surrogateescape"), *wide):
+        text = "".join(reading.replace("\ufeff", "").removesuffix("\x1a").split())
+        if text.isprintable() and (text.isascii() or text.encode() in b"".join(content.split())):
+            return text.encode()
+    return content
 
 
 def _permission_remedy(file: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, Unavailable
 
 DESK_CHANGE_SECONDS: Final = 10.0
 """Timeout for a change that a help desk user requests. Long enough to outlast an election."""
@@ -13,6 +13,12 @@ DESK_CHANGE_SECONDS: Final = 10.0
 ASK_ADMINISTRATOR: Final = "Ask the mail administrator."
 
 Row = dict[str, Value]
+
+
+class LogUnreadable(Unavailable):
+    """A host's mail log cannot be read at the moment. The message is written for the help desk."""
+
+    code = Rejected.code
 
 
 class Declined(Rejected):

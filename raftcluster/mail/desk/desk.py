@@ -20,13 +20,14 @@ from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import InProgress, OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal.concurrency.threads import run_on_thread
+from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.duty_cycle import DutyCycle
 from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
-from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
+from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, LogUnreadable, Row
 from raftcluster.mail.desk.mail_search import MailSearch, SearchCursor, UnfinishedSearches
 from raftcluster.mail.desk.recent import RecentMail
 from raftcluster.mail.desk.waiting import WaitingMail
@@ -35,6 +36,7 @@ from raftcluster.mail.quarantine.api import QUARANTINE_PAGE, Quarantine
 from raftcluster.mail.quarantine.copies.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
+from raftcluster.mail.quarantine.release import MALWARE
 from raftcluster.mail.quarantine.results import RecipientState
 from raftcluster.mail.quarantine.search.matching import Terms, original_address, to_terms
 from raftcluster.mail.quarantine.search.search import FoundMessage
@@ -139,13 +141,16 @@ class Desk:
         try:
             call = run_on_thread("raftcluster-desk", self.calls[name], author, **arguments)
             return json.dumps(await asyncio.wrap_future(call))
-        except Declined:
+        except (Declined, LogUnreadable):
             raise
         except RaftclusterError as error:
             what = f"{name} {arguments['id']}" if "id" in arguments else name
             log.warning("help desk: %s for %s: %s", printable(what), printable(author), printable(str(error)))
             words = next(words for kind, words in _ERROR_MESSAGES.items() if isinstance(error, kind))
-            raise (Declined if isinstance(error, Rejected) else Unavailable)(words) from error
+            if isinstance(error, Rejected):
+                raise Declined(words) from error
+            kinds = (Unavailable, Refusal, OutcomeUnknown, InProgress)
+            raise next((kind for kind in kinds if isinstance(error, kind)), RaftclusterError)(words) from error
         finally:
             self._running -= 1
 
@@ -226,7 +231,7 @@ class Desk:
         return part._replace(rows=list(latest.values()))
 
     def _waiting_part(self, search: MailSearch, after: str) -> _Part:
-        page = self._greylist.records.page(after=after, selection=search.words)
+        page = internals(self._greylist.records).page(after=after, selection=search.words)
         rows = search.add_records(self._waiting_mail.find([key for key, _ in page["rows"]]).values())
         # The keys are hashes, so a key's first two bytes show how far the scan has progressed.
         return _Part(rows, page["next"], int(page["next"][:4], 16) / 0x10000 if page["next"] else 1.0)
@@ -257,9 +262,6 @@ class Desk:
         return {"text": "\n".join(readable(cut(f"{name}: {value}")) for name, value in headers)}
 
     def _release(self, author: str, id: str, number: int) -> Row:
-        if self._quarantine.is_malware(id):
-            log.warning("help desk: release %s for %s: a filter marked it as malware", printable(id), printable(author))
-            raise Declined("A filter marked this mail as malware. Only the mail administrator can release it.")
         try:
             recipient = self._quarantine.release(id, number, author=author, deadline=DESK_CHANGE_SECONDS)
         except AlreadyDelivered:
@@ -269,6 +271,13 @@ class Desk:
                 "text": "It was already released, and was not sent again. If it has not arrived, ask the mail "
                 "administrator.",
             }
+        except Rejected as error:
+            if error.code != MALWARE:
+                raise
+            log.warning("help desk: release %s for %s: a filter marked it as malware", printable(id), printable(author))
+            raise Declined(
+                "A filter marked this mail as malware. Only the mail administrator can release it."
+            ) from None
         return {"state": _released(author), "text": f"Handed to the mail server for {printable(recipient.address)}."}
 
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from raftcluster.mail.desk.address_search import AddressSearch
-from raftcluster.mail.desk.answers import DESK_CHANGE_SECONDS, Declined
+from raftcluster.mail.desk.answers import DESK_CHANGE_SECONDS, LogUnreadable
 from raftcluster.mail.desk.evidence import Attempt
 from raftcluster.mail.desk.recent import RecentMail
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES
@@ -47,7 +47,7 @@ class LogReference(NamedTuple):
         return json.dumps(self).encode()
 
     def read(self, recent: RecentMail) -> Attempt | None:
-        """Return the attempt, or None if the log does not have it. Raises `Declined` if the log cannot be read."""
+        """Return the attempt, or None if the log does not have it. Raises `LogUnreadable`."""
         search = AddressSearch(self.addresses)
         # Files are named by their first entry, so this is the end of the file that has the entry.
         stop = LogPosition(self.sequence + 1, 0)
@@ -65,4 +65,4 @@ class LogReference(NamedTuple):
             if step.next is None:
                 return None
             stop = step.next
-        raise Declined(f"The mail log of {printable(self.host):.64} cannot be read. Try again in a few minutes.")
+        raise LogUnreadable(f"The mail log of {printable(self.host):.64} cannot be read. Try again in a few minutes.")

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.private import internals
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
 from raftcluster.mail.desk.evidence import FoundRecord, MailEvidence
 from raftcluster.mail.desk.history import DeferredMail, deferred_mails
@@ -46,8 +47,9 @@ class WaitingMail:
     def __init__(self, greylist: Greylist, recent: RecentMail) -> None:
         self._recent = recent
         self._greylist = greylist
-        self._states = greylist._wait_states  # noqa: SLF001 - It is no part of the public API.
-        self._endings = greylist._wait_endings  # noqa: SLF001
+        self._indexer = internals(greylist).indexer
+        self._states = internals(greylist).wait_states
+        self._endings = internals(greylist).wait_endings
 
     def find(self, keys: list[bytes]) -> dict[bytes, FoundRecord | None]:
         """Look up greylist records by key. A key maps to None unless it has an unexpired record of an actual mail."""
@@ -102,7 +104,7 @@ class WaitingMail:
             return LET_THROUGH
         if self._is_listed(triplet):
             return "Must wait, by the administrator’s rule"
-        if printable(triplet.network) in self._greylist.lists.index().desk_entries.networks(triplet.sender):
+        if printable(triplet.network) in self._indexer.index().desk_entries.networks(triplet.sender):
             return LET_THROUGH
         return "" if _sender_pattern(triplet.sender) else _ODD_SENDER
 
@@ -120,7 +122,7 @@ class WaitingMail:
                 raise Declined(f"A rule makes this mail wait. {ASK_ADMINISTRATOR}")
             reason = f"help desk: mail to {printable(triplet.recipient):.100}"
             is_audited = self._allow(triplet, author, reason)
-            if self._greylist.lists.index().has_listed_names():
+            if self._indexer.index().has_listed_names():
                 # A record lacks its client's name, and a known triplet would pass despite a rule about that name. The
                 # list entry, in contrast, yields to such a rule. If none applies, it lets the mail pass, which then
                 # makes the triplet known.
@@ -165,9 +167,9 @@ class WaitingMail:
         """
         client = printable(triplet.network).partition("/")[0]
         with suppress(Rejected):  # One imported record with another kind of network must not abort a search.
-            if self._greylist.lists.index().has_listed_part(printable(triplet.network)):
+            if self._indexer.index().has_listed_part(printable(triplet.network)):
                 return True
-            return self._greylist.lists.ruling(client, None, triplet.sender, triplet.recipient, False).rule == LISTED
+            return self._indexer.ruling(client, None, triplet.sender, triplet.recipient, False).rule == LISTED
         return False
 
     def _allow(self, triplet: Triplet, author: str, reason: str) -> bool:
@@ -179,7 +181,9 @@ class WaitingMail:
         pattern = _sender_pattern(triplet.sender)
         if pattern is None:
             raise Declined(_ODD_SENDER)
-        earlier = [entry for entry in lists.index().desk_entries.entries(triplet.sender) if entry.pattern == pattern]
+        earlier = [
+            entry for entry in self._indexer.index().desk_entries.entries(triplet.sender) if entry.pattern == pattern
+        ]
         networks = [network for entry in earlier for network in desk_networks(entry)]
         try:
             lists.add(

@@ -16,12 +16,14 @@ from typing import Final, Literal, NamedTuple
 from raftcluster import codec
 from raftcluster.config.api import Config
 from raftcluster.config.history import list_changes, reversal
+from raftcluster.config.machine import NAME as CONFIG
 from raftcluster.config.machine import ConfigVersion
 from raftcluster.config.rules import NODES, RevisionMismatch, override, shared_key
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.machines.absence import look_up
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
@@ -75,6 +77,13 @@ class HostResult(NamedTuple):
     """The cause of a failure, or why Postfix may not notice a file that was written."""
 
 
+class SharedFilesInternals(NamedTuple):
+    """The private members of `SharedFiles` that its extension uses."""
+
+    start: Callable[[], None]
+    status: Callable[[], OptionalStatus]
+
+
 @plain_arguments()
 class SharedFiles:
     """The files that every mail host has, such as Postfix's tables.
@@ -95,12 +104,12 @@ class SharedFiles:
         self._folder = Path(folder).absolute() if folder else None
         self._writer = None if self._folder is None else Writer(self._folder)
 
-    def start(self) -> None:
+    def _start(self) -> None:
         """Start writing the files to the folder. This continues until the configuration is closed."""
         if self._writer is not None:
             self._config._apply_unwatched(PREFIX, self._writer.apply, FILES_COMPARE_SECONDS)  # noqa: SLF001
 
-    def status(self) -> OptionalStatus:
+    def _status(self) -> OptionalStatus:
         """Return the shared files' part of the node's status. Never blocks."""
         return {} if self._writer is None else {"files": self._writer.status}
 
@@ -153,9 +162,9 @@ class SharedFiles:
         """
         key = _key(name, node)
         text = prepare(name, inflate(name, content), force=force)
+        entry = self._config.entry(key, consistency="linearizable")  # This also brings the members up to date.
         if node is not None and node not in (members := [each["name"] for each in self._overview()["members"]]):
             raise Rejected(f"{node} is not a member", subject=node, remedy=f"the members are {', '.join(members)}")
-        entry = self._config.entry(key, consistency="linearizable")
         if revision := self._first_revision():
             return FileChange(revision, True)
         if expect_revision not in (None, entry.revision if entry else 0):
@@ -192,11 +201,18 @@ class SharedFiles:
 
         Raises:
             Rejected: There is no such file.
+            Unavailable: This node has no such file, and no quorum confirms that there is none.
         """
-        for key in (_key(name, node), _key(name, None)):
-            if found := self._config.entry(key) if revision is None else self._config.at(revision, key).get(key):
-                return found
-        raise _no_file(name, "" if revision is None else f" at revision {revision}")
+        keys = (_key(name, node), _key(name, None))
+
+        def find() -> ConfigVersion:
+            for key in keys:
+                if found := self._config.entry(key) if revision is None else self._config.at(revision, key).get(key):
+                    return found
+            raise _no_file(name, "" if revision is None else f" at revision {revision}")
+
+        # A revision that this node has reached does not change any more.
+        return look_up(self._config._host, CONFIG, find) if revision is None else find()  # noqa: SLF001
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, codec.Value]:
         """Return a stored version of a file with its text. The arguments and errors are those of `get`.
@@ -259,6 +275,7 @@ class SharedFiles:
         Raises:
             Rejected: There is no such file, or the history does not reach back to `revision`.
         """
+        self._config.revision(consistency="linearizable")  # A node that is behind would miss changes to undo.
         changed = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
         found = [each for each in changed if is_file_key(each.key)]
         made = self._first_revision()
@@ -363,6 +380,10 @@ class SharedFiles:
             fault = f"there is room for {limits.FILES} files with {FILES_BYTES // core_limits.MIB} MiB, compressed"
             raise Rejected(fault, subject=key, remedy="remove some: see `raftcluster files list`")
 
+    @property
+    def _internals(self) -> SharedFilesInternals:
+        return SharedFilesInternals(self._start, self._status)
+
 
 def _key(name: str, node: str | None) -> str:
     return to_key(name) if node is None else override(node, to_key(name))
@@ -396,9 +417,9 @@ def _result(
     member: OverviewRow, name: str, revision: int, done: Outcome, *, has_own: bool, has_caught_up: bool
 ) -> HostResult:
     node, status = member["name"], member["status"]
-    if status is None and member["state"] != "older":
+    if status is None:
         return HostResult(node, "down" if member["state"] == "unlinked" else "late")
-    files = status and status.get("files")
+    files = status.get("files")
     if not files:
         return HostResult(node, "no folder")
     if has_own:

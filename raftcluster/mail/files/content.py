@@ -14,7 +14,7 @@ from raftcluster.config.history import SHARED_FILE_NAME
 from raftcluster.config.rules import shared_key
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.arguments import to_text
+from raftcluster.internal.text_files import not_text, to_text
 from raftcluster.mail.files import limits
 
 FILE_PACKED_BYTES: Final = config_limits.CONFIG_VALUE_BYTES - 8
@@ -25,6 +25,8 @@ PREFIX: Final = "files/"
 PATTERNS: Final = ("cidr", "pcre", "regexp")
 """Extensions of pattern files, which Postfix reads without an index. Each is also the name of the table type."""
 _NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,99}}\.(?:table|txt|{'|'.join(PATTERNS)})")
+_NOT_UTF8: Final = re.compile(r"^.*[\udc80-\udcff].*", re.MULTILINE)
+"""Matches a stored line that is not UTF-8, which is Windows-1252. `put` of 0.2 stored compressed bytes unconverted."""
 
 
 def is_name(name: str) -> bool:
@@ -48,19 +50,16 @@ def to_key(name: str) -> str:
     return PREFIX + name
 
 
-def clean(name: str, content: bytes) -> str:
-    """Decode a file as an editor saved it, and end each line with LF.
+def clean(name: str, text: str) -> str:
+    """Return a decoded text as the hosts write it: without byte order marks, and with LF after its last line.
 
-    Raises `Rejected` if the file is not text, or contains U+FFFD or a byte that cannot be decoded.
+    Raises `Rejected` if it contains U+FFFD. Hosts that run 1.0 apply the same rules, and all must write the same file.
     """
-    text = to_text(content)
-    if found := re.search("[\0\ufffd]", text):
-        number = text.count("\n", 0, found.start()) + 1
-        if "\0" in text:
-            fault = f"{name} is not a text file: see line {number}"
-            raise Rejected(fault, subject=name, remedy="give the table's source, saved as UTF-8")
-        fault = f"{name}, line {number}: it has U+FFFD or an unknown byte, so a character was lost or is not UTF-8"
-        remedy = "correct it, and save the file as UTF-8; only a pattern in a .pcre file can match U+FFFD itself"
+    text = text.replace("\ufeff", "")
+    if (at := text.find("\ufffd")) >= 0:
+        number = text.count("\n", 0, at) + 1
+        fault = f"{name}, line {number}: it has U+FFFD, which stands for a character that was lost"
+        remedy = r"correct it; to match U+FFFD itself, write \xEF\xBF\xBD in a file that ends in .pcre"
         raise Rejected(fault, subject=name, remedy=remedy)
     return text if not text or text.endswith("\n") else f"{text}\n"
 
@@ -79,7 +78,12 @@ def unpack(name: str, value: Value) -> str:
 
     Raises `Rejected` for any other value.
     """
-    return clean(name, inflate(name, value))
+    text = to_text(inflate(name, value), name, "surrogateescape").replace("\ufeff", "")
+    if "\0" in text:
+        raise not_text(name, text.count("\n", 0, text.index("\0")) + 1)
+    if not text.isascii():
+        text = _NOT_UTF8.sub(lambda line: line[0].encode(errors="surrogateescape").decode("cp1252", "replace"), text)
+    return clean(name, text)
 
 
 def with_text(name: str, version: Mapping[str, Value]) -> dict[str, Value]:

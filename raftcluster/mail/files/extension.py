@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster.extension import Extension, NodeContext
+from raftcluster.internal.private import internals
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.files.remote import CALLS
 
@@ -29,10 +30,10 @@ class FilesExtension(Extension):
         self.files = SharedFiles(node.config, None if node.is_arbiter else self._folder, node.overview)
 
     def start(self) -> None:
-        self.files.start()
+        internals(self.files).start()
 
     def status(self) -> Mapping[str, Any]:
-        return self.files.status()
+        return internals(self.files).status()
 
     def alarms(self) -> Mapping[str, str]:
         return self.files.alarms()

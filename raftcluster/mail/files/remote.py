@@ -10,7 +10,7 @@ from raftcluster.calls.results import (
 )
 from raftcluster.codec import Value
 from raftcluster.internal.retries.request_ids import draws_one_id
-from raftcluster.mail.files import content, limits, source
+from raftcluster.mail.files import content, limits
 from raftcluster.mail.results import (
     FileChangeDict,
     FileHostDict,
@@ -43,15 +43,10 @@ def _results(
 class RemoteFiles(ApiPart):
     """`Node.files` in another process: see `SharedFiles`."""
 
-    clean = staticmethod(content.clean)
-    pack = staticmethod(content.pack)
-    prepare = staticmethod(source.prepare)
-    describe_doubts = staticmethod(source.describe_doubts)
-
     @CALLS.declared("files.put", right="change")
     @draws_one_id
     def put(self, /, name: str, content: str | bytes, *, author: str = "", **options: Any) -> FileChangeDict:
-        """Store a file. `content` is its text, or the result of `pack`."""
+        """Store a file. `content` is its text, or that text compressed with zlib."""
 
     @CALLS.declared("files.get", right="change")
     def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersionDict:

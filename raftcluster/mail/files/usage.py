@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.files.content import PATTERNS, is_name
 from raftcluster.mail.files.fitness import unusable_lines
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, split_list
@@ -213,7 +213,7 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
         problem = f"reads {use.name} through the proxy, but {PROXIED} lacks it, so the process that needs it exits"
         return finding("error", problem, f"Add that table to {PROXIED}, and reload Postfix.")
     if not use.type and is_name(use.name):
-        with suppress(OSError, Rejected):
+        with suppress(OSError, Rejected, Refusal):
             for fault in unusable_lines(configuration, use.parameter, "", path.read_text(errors="replace")):
                 return finding(
                     "error", f"defers mail at {use.name}, {fault}", "Correct it with `raftcluster files edit`."

@@ -26,7 +26,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PATTERNS, PREFIX, is_file_key, is_name, to_key, unpack
@@ -35,7 +35,7 @@ from raftcluster.mail.postconf import Configuration, read_configuration
 from raftcluster.status import FilesStatus
 from raftcluster.storage.directory import sync_directory
 
-log = get_logger("raftcluster.files")
+log = get_queued_logger("raftcluster.files")
 
 WORK: Final = ".new"
 
@@ -176,7 +176,7 @@ class Writer:
         """Catch a failure in the block, and record it in `problems` for each file in `names`."""
         try:
             yield
-        except Rejected as error:
+        except (Rejected, Refusal) as error:
             problems |= dict.fromkeys(names, str(error))
         except OSError as error:
             problems |= {name: f"{name} cannot be written to {self._folder}: {error.strerror}" for name in names}

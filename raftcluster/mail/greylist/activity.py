@@ -52,7 +52,7 @@ class LatestChecks(TypedDict):
     horizon: float
     """The number of seconds into the past for which `passes` has lost no entry to its size limit."""
     uptime: NotRequired[float]
-    """The seconds since the node started. It remembers no earlier check. Absent up to release 0.8."""
+    """The seconds since the node started. It remembers no earlier check."""
 
 
 class Activity:

@@ -17,14 +17,15 @@ from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.concurrency.jobs import PROBE_SECONDS
 from raftcluster.internal.host import Errors, Host, Outage, submit_many
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.private import internals
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
-log = get_logger("raftcluster.greylist")
+log = get_queued_logger("raftcluster.greylist")
 
 SUCCESSES: Final = 3
 """Number of consecutive successes that are counted after a failed probe. One more success then stops the probing."""
@@ -87,7 +88,7 @@ class CheckProbe(Background):
     def _succeeds(self) -> bool:
         try:
             CheckIntake.of(self._greylist).probe()
-            return self.has_room() and (not self._greylist.known_settings.replicate or self._is_committed())
+            return self.has_room() and (not internals(self._greylist).known_settings.replicate or self._is_committed())
         except Exception as error:  # noqa: BLE001 - The checks that have failed were logged.
             log.debug("a probe failed: %r", error)
             return False

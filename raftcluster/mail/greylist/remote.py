@@ -14,7 +14,7 @@ from operator import attrgetter
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from raftcluster.calls.call import Call, OnResult, Shortcut
+from raftcluster.calls.call import OnResult, Shortcut, SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
 from raftcluster.calls.node_client import NODE_SHARE
 from raftcluster.calls.protocol import LIST_ITEMS
@@ -127,7 +127,7 @@ def _probe_check(extension: _Owner) -> None:
 
 
 CHECK: Final = CALLS.add(
-    Call("check", shortcut=Shortcut(is_check, _submit_check, _verdict_fields, "checks", _probe_check))
+    SocketCall("check", shortcut=Shortcut(is_check, _submit_check, _verdict_fields, "checks", _probe_check))
 )
 
 
@@ -166,7 +166,7 @@ def _submit_list(extension: _Owner, arguments: Value, on_result: OnResult) -> No
 
 
 CHECK_MANY: Final = CALLS.add(
-    Call(
+    SocketCall(
         "greylist.check_many",
         shortcut=Shortcut(_is_list, _submit_list, _verdict_fields, "checks", _probe_check, list_of=CHECK),
     )
@@ -179,7 +179,7 @@ def _count_undecided(extension: _Owner, *, counts: Value, since: float) -> None:
 
 
 COUNT_UNDECIDED: Final = CALLS.add(
-    Call("greylist.count_undecided", run=_count_undecided, api=_count_undecided, is_brief=True)
+    SocketCall("greylist.count_undecided", run=_count_undecided, api=_count_undecided, is_brief=True)
 )
 
 

@@ -21,14 +21,13 @@ from raftcluster.calls.call import OnResult
 from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_client import WorkerBacklog
 from raftcluster.calls.node_connection import GRACE_SECONDS, NodeConnection
-from raftcluster.calls.protocol import LIST_ITEMS, VALUE, ListAnswer
+from raftcluster.calls.protocol import LIST_ITEMS, VALUE, ListAnswer, Unsendable
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
-from raftcluster.internal.reporting.log_queue import promises_verdict
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
@@ -64,9 +63,9 @@ from raftcluster.mail.greylist.stages.sliced_list import (
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 from raftcluster.mail.text import cut
 
-_UNSENT: Final = (Unavailable, FrameError)
+_UNSENT: Final = (Unavailable, Unsendable)
 """Errors that prevent a check from being sent: its thread cannot run, or the check is larger than a frame."""
-_UNDECIDED: Final = (*CANNOT_DECIDE, MissingPrivilege, FrameError)
+_UNDECIDED: Final = (*CANNOT_DECIDE, MissingPrivilege, FrameError, Unsendable)
 """Errors for which the worker gives a verdict of its own."""
 _LIST_WINDOW: Final = 2 * SLICE_MAILS
 """Number of mails of a long list that are in flight. The worker's other calls queue behind them in the socket."""
@@ -76,7 +75,7 @@ _LEAST_SECONDS: Final = 0.001
 """Deadline of a check whose caller has no time left."""
 _AUTHENTICATED: Final = Verdict(action=PASS, reason=AUTHENTICATED)
 _DEFAULTS: Final = Settings()
-_warnings: Final = QuietLog(get_logger("raftcluster.workers"))
+_warnings: Final = QuietLog(get_queued_logger("raftcluster.workers"))
 _POOL: Final = attrgetter("pool")
 
 _Columns = list[Sequence[Any]]
@@ -99,7 +98,6 @@ class WorkerGreylist(RemoteGreylist):
         # The last answer and its verdict, cached because simultaneous first attempts get identical answers.
         self._last: tuple[Value, Verdict | None] = ([], None)
 
-    @promises_verdict
     def check(
         self,
         *,
@@ -139,7 +137,6 @@ class WorkerGreylist(RemoteGreylist):
             return self._without_node(connection, _to_mail(fields), error)
         return self._verdict(connection, fields, kind, value)
 
-    @promises_verdict
     async def acheck(
         self,
         *,
@@ -162,7 +159,6 @@ class WorkerGreylist(RemoteGreylist):
             return self._without_node(connection, _to_mail(fields), error)
         return self._verdict(connection, fields, kind, value)
 
-    @promises_verdict
     def submit(
         self,
         callback: Callable[[Verdict | None, RaftclusterError | None], None],
@@ -188,7 +184,7 @@ class WorkerGreylist(RemoteGreylist):
         Raises:
             Rejected: An argument has the wrong type. The callback is then not called.
             Unavailable: The worker is closed, or too many of its calls are pending. The callback is then not called.
-            FrameError: The check is too large to be sent. The callback is then not called.
+            Rejected: The check is too large to be sent. The callback is then not called.
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
@@ -196,7 +192,6 @@ class WorkerGreylist(RemoteGreylist):
         connection.check_room(1)
         connection.send(outgoing, partial(self._call_back, callback, connection, fields))
 
-    @promises_verdict
     def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Run `check` for several mails.
 
@@ -227,7 +222,6 @@ class WorkerGreylist(RemoteGreylist):
             verdicts += sheet.verdicts()
         return verdicts
 
-    @promises_verdict
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """The asyncio version of `check_many`."""
         mails = to_mails(mails)
@@ -255,7 +249,6 @@ class WorkerGreylist(RemoteGreylist):
             verdicts += sheet.verdicts()
         return verdicts
 
-    @promises_verdict
     def submit_many(self, callback: OnAnswers, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> None:
         """Start checks for several mails, and return without waiting for the verdicts.
 
@@ -412,7 +405,7 @@ class WorkerGreylist(RemoteGreylist):
             kind = ""
         effect = "passes without greylisting" if action == PASS else "is deferred"
         _warnings.warning(f"mail {effect}, because {cause}: {error}", kind=kind)
-        text = about.get("text", text)
+        text = about.get("text", text)  # In `without`, a node of 1.0 sends it as a format string.
         return [
             _AUTHENTICATED if mail.authenticated else undecided(action, error.code, delay, text, mail.recipient)
             for mail in mails

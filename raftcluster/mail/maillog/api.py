@@ -11,6 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import repeat
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,8 @@ from typing import Any
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Forked, Rejected
 from raftcluster.internal.concurrency.supervision import Supervision
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.private import internals
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.version import VERSION
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
@@ -32,7 +34,21 @@ from raftcluster.mail.maillog.writer import MailLogWriter
 from raftcluster.mail.text import cut
 from raftcluster.status import MailLogStatus
 
-log = get_logger("raftcluster.maillog")
+log = get_queued_logger("raftcluster.maillog")
+
+
+@dataclass(frozen=True, slots=True)
+class MailLogInternals:
+    """The private members of `MailLog` that the node's mail extensions use."""
+
+    alarms: Callable[[], dict[str, str]]
+    close: Callable[[], None]
+    decided: Callable[[Mail, Verdict, str, str], None]
+    decided_many: Callable[[Sequence[Mail], Sequence[Verdict], str, Sequence[str]], None]
+    durable: Callable[[], int]
+    folder: Path
+    note_dropped: Callable[[int], None]
+    settings: MailLogSettings
 
 
 class MailLog:
@@ -54,7 +70,7 @@ class MailLog:
         While `is_date_certain` returns False, no file is deleted for its age. The size limit still applies.
         """
         self._is_date_certain = is_date_certain
-        self.folder = folder
+        self._folder = folder
         self._local = local
         self._supervision = Supervision.current()
         self._pid = os.getpid()
@@ -66,16 +82,16 @@ class MailLog:
         self._exporter: Exporter | None = None
         self._closed = False
         self._open_error = ""
-        self.settings = MailLogSettings()
-        local.guard(PREFIX, MailLogSettings.of, self._configure)
+        self._settings = MailLogSettings()
+        internals(local).guard(PREFIX, MailLogSettings.of, self._configure)
         self._configure()
 
-    def decided(self, asked: Mail, verdict: Verdict, source: str, spf: str = "") -> None:
+    def _decided(self, asked: Mail, verdict: Verdict, source: str, spf: str = "") -> None:
         """Log the greylist's verdict on one mail without blocking. `source` names the caller, such as `policy`."""
         if (writer := self._writer) is not None:
             writer.put((time.time(), source, asked, verdict, spf))
 
-    def decided_many(
+    def _decided_many(
         self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str, spf: Sequence[str] = ()
     ) -> None:
         """Log the greylist's verdicts on a batch of mails without blocking. `spf` has their SPF results."""
@@ -157,11 +173,11 @@ class MailLog:
         Raises:
             OSError: The log files cannot be read.
         """
-        return files.entries(self.folder, since)
+        return files.entries(self._folder, since)
 
-    def page(self, after: int = 0, since: float = 0.0) -> LogPage:
+    def _page(self, after: int = 0, since: float = 0.0) -> LogPage:
         """Return a page of raw lines from the log files. See `files.page`."""
-        return files.page(self.folder, after, since)
+        return files.page(self._folder, after, since)
 
     def flush(self, seconds: float = 10.0) -> bool:
         """Wait until all earlier entries are on disk, except any that had to be dropped.
@@ -186,30 +202,30 @@ class MailLog:
         """
         writer, exporter, size, first, last = self._writer, self._exporter, 0, 0, 0
         try:
-            last = files.last_sequence(self.folder) if writer is None else writer.last
-            found = files.files(self.folder)
+            last = files.last_sequence(self._folder) if writer is None else writer.last
+            found = files.files(self._folder)
             first = found[0].first if found else 0
             size = sum(each.path.stat().st_size for each in found)
         except OSError as error:  # deleted meanwhile, or unreadable
             log.info("cannot read the mail log's files: %s", error)
         return {
-            "enabled": self.settings.enabled,
+            "enabled": self._settings.enabled,
             "first": first,
             "last": last,
             "bytes": size,
             "dropped": 0 if writer is None else writer.dropped,
             "unsure": 0 if writer is None else writer.unsure,
-            "trouble": self._open_error if writer is None else writer.trouble,
+            "trouble": self._open_error if writer is None else writer.problem,
             "export": None if exporter is None else exporter.status(),
         }
 
-    def troubles(self) -> dict[str, str]:
+    def _alarms(self) -> dict[str, str]:
         """Return the log's current problem, if any, keyed by its alarm code, for `Node.status`."""
         writer = self._writer
-        trouble = self._open_error if writer is None else writer.trouble
-        return {"maillog": trouble} if trouble else {}
+        problem = self._open_error if writer is None else writer.problem
+        return {"maillog": problem} if problem else {}
 
-    def durable(self) -> int:
+    def _durable(self) -> int:
         """Return the highest entry number that is synced to disk.
 
         Only entries up to this number may leave the node. The module `writer` explains why.
@@ -217,11 +233,11 @@ class MailLog:
         if (writer := self._writer) is not None:
             return writer.durable
         try:
-            return files.last_sequence(self.folder)  # the writer synced the files when it closed
+            return files.last_sequence(self._folder)  # the writer synced the files when it closed
         except OSError:
             return 0
 
-    def close(self) -> None:
+    def _close(self) -> None:
         """Write the queued entries and stop the threads. Idempotent."""
         with self._lock:
             self._closed = True
@@ -239,39 +255,52 @@ class MailLog:
 
     def _configure(self) -> None:
         """Apply the current settings, starting or stopping the writer and the exporter as needed."""
-        with queued_logging(), self._lock, self._supervision.adopting():
+        with self._lock, self._supervision.adopting():
             if self._closed:
                 return
             try:
-                self.settings = MailLogSettings.of(self._local.values(PREFIX))
+                self._settings = MailLogSettings.of(internals(self._local).values(PREFIX))
             except Rejected as error:  # they were set by another version
                 log.error("ignoring the mail log's settings: %s", error)
-            if not self.settings.enabled:
+            if not self._settings.enabled:
                 self._open_error = ""
             writer = self._writer
-            if writer is not None and self.settings.enabled:
-                writer.configure(self.settings)
+            if writer is not None and self._settings.enabled:
+                writer.configure(self._settings)
             elif writer is not None:
                 writer.close()
                 self._writer = None  # only now, as in `close`
-            elif self.settings.enabled:
+            elif self._settings.enabled:
                 try:
                     self._writer = MailLogWriter(
-                        self.folder, self.settings, on_durable=self._on_durable, is_date_certain=self._is_date_certain
+                        self._folder, self._settings, on_durable=self._on_durable, is_date_certain=self._is_date_certain
                     )
                     self._open_error = ""
                 except OSError as error:
                     self._open_error = str(error)
                     log.error("cannot open the mail log: %s", error)
             exporter = self._exporter
-            if exporter is not None and self.settings.export:
-                exporter.configure(self.settings)
+            if exporter is not None and self._settings.export:
+                exporter.configure(self._settings)
             elif exporter is not None:
                 self._exporter = None
                 exporter.close()
-            elif self.settings.export:
-                self._exporter = Exporter(self.folder, self._device, self.settings, self.durable)
+            elif self._settings.export:
+                self._exporter = Exporter(self._folder, self._device, self._settings, self._durable)
 
     def _on_durable(self) -> None:
         if (exporter := self._exporter) is not None:
             exporter.wake()
+
+    @property
+    def _internals(self) -> MailLogInternals:
+        return MailLogInternals(
+            alarms=self._alarms,
+            close=self._close,
+            decided=self._decided,
+            decided_many=self._decided_many,
+            durable=self._durable,
+            folder=self._folder,
+            note_dropped=self._note_dropped,
+            settings=self._settings,
+        )

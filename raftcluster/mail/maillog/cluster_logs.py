@@ -11,6 +11,8 @@ from typing import Final
 
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Unavailable
+from raftcluster.extension import Stream
+from raftcluster.internal.private import internals
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.files import LogPage
@@ -18,7 +20,6 @@ from raftcluster.mail.maillog.merge import FROM_THE_END, MemberSource, MergedLog
 from raftcluster.membership.api import Members
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.transport.stream import Stream
 
 FOLDER: Final = "maillog"
 """The folder of the mail log in the data directory."""
@@ -68,7 +69,7 @@ class ClusterLogs:
         serve(stream, self._page)
 
     def _page(self, after: int, since: float, wait: float) -> LogPage:
-        return _page(self._own.folder, self._closing, after, since, wait, self._own.durable)
+        return _page(internals(self._own).folder, self._closing, after, since, wait, internals(self._own).durable)
 
 
 def read_logs(path: str | os.PathLike[str], since: float | None = None, *, follow: bool = False) -> MergedLog:

@@ -30,7 +30,7 @@ from raftcluster.codec import Value
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.entry import DROPPED, LOG, MailLogEntry, parse
@@ -45,7 +45,7 @@ MAILLOG_EXPORT_GROUP: Final = 32
 """Number of entries sent back to back. Many more would overflow the typical buffer of a datagram receiver."""
 
 
-log = get_logger("raftcluster.maillog")
+log = get_queued_logger("raftcluster.maillog")
 
 RETRY_SECONDS: Final = (0.5, 60.0)
 """Initial and maximum delay after a failure. The delay doubles with each failure."""

@@ -14,6 +14,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension, Metric, NodeContext, StreamService
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
+from raftcluster.internal.private import internals
 from raftcluster.internal.retries.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
 from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.mail.maillog import remote, remote_reading
@@ -55,7 +56,7 @@ class MailLogExtension(Extension):
         self.maillog = MailLog(
             context.directory / FOLDER, node.config.local, node.facts, partial(_is_date_certain, context.host)
         )
-        self._parts.callback(self.maillog.close)
+        self._parts.callback(internals(self.maillog).close)
         self.cluster_logs = ClusterLogs(node.id, self.maillog, node.members, context.links.open_stream, context.closing)
         self._status = DiskReading(self.maillog.status)
 
@@ -67,7 +68,7 @@ class MailLogExtension(Extension):
         match counts:
             case [[int(count)]] if 0 < count < WORKER_COUNT_LIMIT:
                 if self.requests.admit():
-                    self.maillog._note_dropped(count)  # noqa: SLF001 - It is no part of the public API.
+                    internals(self.maillog).note_dropped(count)
             case _:
                 raise invalid("counts", counts, "give one row with a positive number")
 
@@ -75,7 +76,7 @@ class MailLogExtension(Extension):
         return {"maillog": self._status.get()}
 
     def alarms(self) -> Mapping[str, str]:
-        return self.maillog.troubles()
+        return internals(self.maillog).alarms()
 
     def metrics(self) -> Iterator[Metric]:
         status = self._status.get()

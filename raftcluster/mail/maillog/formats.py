@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.events.catalogue import SEVERITIES, Event, EventKind, Field
 from raftcluster.events.system_log import ENTERPRISE, escaped, iso_time
+from raftcluster.internal.utf8 import truncate
 from raftcluster.mail.maillog.entry import (
     DROPPED,
     GREYLISTING,
@@ -300,8 +301,8 @@ def _header_field(text: str) -> str:
 
 def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
     """Truncate a value and replace its unprintable characters. Line ends are left for the caller to handle."""
-    if len(text) > value_bytes // 4 and len(data := text.encode("utf-8", "replace")) > value_bytes:
-        text = data[:value_bytes].decode("utf-8", "ignore")
+    if len(text) > value_bytes // 4:
+        text = truncate(text, value_bytes, errors="replace")
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() or char in "\r\n" else "?" for char in text)

@@ -125,6 +125,12 @@ def _to_entry(record: Mapping[str, Value]) -> MailLogEntry:
         return MailLogEntry(**{name: record[name] for name in (*MailLogEntry._fields, "spf") if name in record})
 
 
+class MergedLogInternals(NamedTuple):
+    """The private member of `MergedLog` that serves its clients."""
+
+    line_batches: Callable[[], Generator[LineBatch, None, None]]
+
+
 class MergedLog:
     """The merged mail logs of several nodes, as an iterable of batches.
 
@@ -163,10 +169,14 @@ class MergedLog:
             raise
 
     def __iter__(self) -> Iterator[Batch]:
-        with contextlib.closing(self.line_batches()) as batches:
+        with contextlib.closing(self._line_batches()) as batches:
             yield from map(LineBatch.parsed, batches)
 
-    def line_batches(self) -> Generator[LineBatch, None, None]:
+    @property
+    def _internals(self) -> MergedLogInternals:
+        return MergedLogInternals(self._line_batches)
+
+    def _line_batches(self) -> Generator[LineBatch, None, None]:
         """Yield the batches without parsing them. This is an alternative to iterating over the log; do not do both."""
         try:
             yield from self._batches()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
-from raftcluster.calls.call import Call
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import twin
@@ -39,5 +39,7 @@ def _count_dropped(extension: _Owner, *, counts: Value, since: float) -> None:
     extension.count_dropped(counts)
 
 
-WRITE: Final = CALLS.add(Call("maillog.write", api=RemoteMailLog.write, is_brief=True))
-COUNT_DROPPED: Final = CALLS.add(Call("maillog.count_dropped", run=_count_dropped, api=_count_dropped, is_brief=True))
+WRITE: Final = CALLS.add(SocketCall("maillog.write", api=RemoteMailLog.write, is_brief=True))
+COUNT_DROPPED: Final = CALLS.add(
+    SocketCall("maillog.count_dropped", run=_count_dropped, api=_count_dropped, is_brief=True)
+)

@@ -16,7 +16,7 @@ from raftcluster.calls.protocol import ERROR
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.maillog.remote import COUNT_DROPPED, WRITE, RemoteMailLog
 
@@ -25,7 +25,7 @@ WRITE_SHARE: Final = 0.25
 WRITE_PATIENCE_SECONDS: Final = 0.1
 """How long a write waits for the node to come back if it is down."""
 
-_warnings: Final = QuietLog(get_logger("raftcluster.workers"))
+_warnings: Final = QuietLog(get_queued_logger("raftcluster.workers"))
 
 
 class WorkerMailLog(RemoteMailLog):
@@ -67,7 +67,7 @@ def _on_answer(connection: NodeConnection, outgoing: OutgoingCall, kind: int, va
 
 def _keep(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> None:
     _warnings.warning(f"mail log entries are queued in this process until the node answers: {error}")
-    if not WorkerBacklog.of(connection).keep_failed(connection, outgoing, error):
+    if not WorkerBacklog.of(connection).keep_failed(outgoing):
         _drop(connection)
 
 

@@ -23,7 +23,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
@@ -40,7 +40,7 @@ MAILLOG_RESERVE_BYTES: Final = 64 * MIB
 assert limits.DISK_RESERVE_BYTES < MAILLOG_RESERVE_BYTES, "The mail log does not fill the disk."
 
 
-log = get_logger("raftcluster.maillog")
+log = get_queued_logger("raftcluster.maillog")
 
 GATHER_SECONDS: Final = 0.1
 SYNC_SECONDS: Final = 1.0
@@ -102,7 +102,7 @@ class MailLogWriter(Background):
         return self._appender.unsure
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """The current write error, or else a warning about possibly lost entries. Empty if there is no problem."""
         if self._write_error or not self.unsure:
             return self._write_error
@@ -142,8 +142,7 @@ class MailLogWriter(Background):
                 self.start()
             except RuntimeError as error:  # The system has no more threads; the next `put` tries again.
                 self._bell.answer()
-                with queued_logging():  # The caller may hold a lock.
-                    self._on_error(str(error))
+                self._on_error(str(error))
         self._wake.set()
 
     def _is_idle(self) -> bool:

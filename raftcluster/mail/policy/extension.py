@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster import native
 from raftcluster.extension import Extension, Histogram, Metric, NodeContext
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.server import PolicyServer
@@ -22,7 +22,7 @@ half of that limit is reserved.
 """
 
 
-log = get_logger("raftcluster.service")
+log = get_queued_logger("raftcluster.service")
 
 _ERRORS: Final = ("overdue", "malformed", "rejected", "refused", "unended")
 """Names of the server's counters of failed requests and connections."""

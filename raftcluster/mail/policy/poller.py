@@ -19,7 +19,7 @@ from typing import Final
 
 from raftcluster.errors import FrameError
 from raftcluster.internal.concurrency.jobs import Job
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import forks
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
@@ -27,7 +27,7 @@ from raftcluster.mail.policy.batch_io import receive_from_each, send_to_each
 from raftcluster.mail.policy.connection import OnRequest, PolicyConnection
 from raftcluster.mail.policy.protocol import GRAMMAR, has_policy_request, parse_requests
 
-log = get_logger("raftcluster.policy")
+log = get_queued_logger("raftcluster.policy")
 READ_BYTES: Final = 2_048
 """Size of one read. A request from Postfix has about 700 bytes."""
 REFUSED_CONNECTIONS: Final = 32

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Refusal
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.greylist.machine.settings import Unavailable
 from raftcluster.mail.policy.protocol import unavailable_action
 from raftcluster.mail.postconf import postconf
 
-log = get_logger("raftcluster.policy")
+log = get_queued_logger("raftcluster.policy")
 WATCHDOG_SECONDS: Final = 5  # Minimum for Postfix's timeout, which must exceed the deadline of a check.
 QUEUE_DIRECTORY: Final = "/var/spool/postfix"  # Postfix's default
 

@@ -43,7 +43,8 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import spell_address, to_address, with_brackets
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.private import internals
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.api import Greylist
@@ -73,7 +74,7 @@ POLICY_IDLE_SECONDS: Final = 600.0
 """Time after which an idle connection is closed. It is long because Postfix keeps its connections open."""
 
 
-log = get_logger("raftcluster.policy")
+log = get_queued_logger("raftcluster.policy")
 DEADLINE_MAX: Final = 60.0
 """Upper limit of the `deadline` in seconds. Postfix itself gives up after 100 s."""
 RESERVE_SHARE: Final = 0.1
@@ -216,7 +217,7 @@ class PolicyServer:
 
     def postfix_line(self) -> str:
         """Return the restriction for Postfix's main.cf."""
-        return self._postfix_line(self.address, self._deadline, self._greylist.known_settings.on_unavailable)
+        return self._postfix_line(self.address, self._deadline, internals(self._greylist).known_settings.on_unavailable)
 
     def stats(self) -> dict[str, int]:
         """Return the number of open connections, and the counters since startup.
@@ -434,7 +435,7 @@ class PolicyServer:
         self._answered.clear()
         self._poller.unflushed.update(answered)
         try:
-            self._greylist.decided_many(mails, verdicts, SOURCE)
+            self._intake.log_verdicts(mails, verdicts, SOURCE)
         except Exception as error:  # noqa: BLE001 - it is logged
             self._intake.count_unanswered("error", len(answered))
             for connection in answered:
@@ -445,8 +446,8 @@ class PolicyServer:
 
     def _without_verdict(self, error: RaftclusterError | None) -> tuple[Verdict, str]:
         """Return the server's fallback verdict and its action, after an error or once the deadline has passed."""
-        is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
-        chosen: Action = PASS if is_invalid else self._greylist.known_settings.without_cluster()
+        is_invalid = isinstance(error, Rejected)
+        chosen: Action = PASS if is_invalid else internals(self._greylist).known_settings.without_cluster()
         if is_invalid:  # An invalid request stays invalid, so deferring would block the mail forever.
             self.warn("rejected", f"{error}; passed without greylisting")
         else:

@@ -15,6 +15,7 @@ from typing import Final
 from raftcluster.errors import Refusal
 from raftcluster.extension import Extension, NodeContext
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.files.content import PREFIX
 from raftcluster.mail.files.extension import FilesExtension
@@ -72,7 +73,7 @@ class PostfixExtension(Extension):
 
     def alarms(self) -> Mapping[str, str]:
         texts = {
-            "postfix": self._watcher.trouble,
+            "postfix": self._watcher.problem,
             "postfix-unchecked": self._watcher.failure if self._is_used() else "",
         }
         return {code: text for code, text in texts.items() if text}
@@ -107,7 +108,8 @@ class PostfixExtension(Extension):
         from raftcluster.mail.postfix import api, unserved
 
         if self._is_used():
-            self._greylist.greylist.lists.use_delimiters(configuration.value("recipient_delimiter"))
+            signs = configuration.value("recipient_delimiter").replace("+", "")  # A plus always starts an extension.
+            internals(self._greylist.greylist).indexer.use_delimiters(signs)
         findings = api.findings_in(configuration, use)
         if use.quarantine is None:
             findings += unserved.check_quarantine(configuration)
@@ -129,7 +131,7 @@ class Watcher(Background):
         self._use = use
         self._find = find
         self._directory = Path(os.environ.get("MAIL_CONFIG", USUAL_DIRECTORY))
-        self.trouble = ""
+        self.problem = ""
         """The alarm text from the last check that could run, or empty. Any thread may read it."""
         self.failure = ""
         """Why the check cannot run and what to do about it, or empty. Any thread may read it."""
@@ -143,7 +145,7 @@ class Watcher(Background):
         is_due = state != self._checked or time.monotonic() >= self._next_check or is_retry
         if use is not None and is_due:
             try:
-                self.trouble = self._check(use)
+                self.problem = self._check(use)
                 self.failure = ""
                 self._failures = 0
             except Refusal as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -11,16 +12,24 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from raftcluster import codec
 from raftcluster.errors import Unavailable
-from raftcluster.extension import RecordedFiles
-from raftcluster.internal.host import Host
+from raftcluster.extension import NodeContext, RecordedFiles
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.system.file_status import is_file
 from raftcluster.mail.quarantine.copies.census import Census
+from raftcluster.mail.quarantine.copies.copies import fetch_copy
 from raftcluster.mail.quarantine.ids import time_of
-from raftcluster.mail.quarantine.machine import EXPIRIES, MESSAGES, NAME, Content, UnknownMessage, read_message
+from raftcluster.mail.quarantine.machine import (
+    EXPIRIES,
+    MESSAGES,
+    NAME,
+    Content,
+    HeldMessage,
+    UnknownMessage,
+    read_message,
+)
 from raftcluster.mail.quarantine.search.reading import is_kept_by_node
 from raftcluster.mail.quarantine.store import MessageStore
-from raftcluster.storage.directory import refusals
+from raftcluster.storage.directory import open_file, refusals
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
@@ -35,12 +44,14 @@ class MessageFiles(RecordedFiles):
     def __init__(self, folder: str) -> None:
         self._folder = folder
 
-    def open(self, host: Host, held_mail: HeldMail | None, census: Census) -> None:
+    def open(self, context: NodeContext, held_mail: HeldMail | None, census: Census) -> None:
         """Bind this object to a node. `restore` also works without one.
 
         `held_mail` is None if the node runs without the quarantine.
         """
-        self._host = host
+        self._host = context.host
+        self._links = context.links
+        self._directory = context.directory
         self._held_mail = held_mail
         self._census = census
 
@@ -50,16 +61,20 @@ class MessageFiles(RecordedFiles):
         return (content.reference, content.digest) if is_kept_by_node(content) else None
 
     def copies(self, name: str) -> Iterator[BinaryIO]:
-        if self._held_mail is None:
-            return
-        with suppress(OSError):
-            yield self._held_mail.store.open(name)
+        with suppress(OSError):  # A node that runs without the quarantine may have files too, as after a restore.
+            yield open_file(self._directory / self._folder / name)
         with suppress(OSError, Unavailable, UnknownMessage):
-            yield self._held_mail.copies.open(name)
+            if self._held_mail is not None:
+                yield self._held_mail.copies.open(name)
+            elif (message := fetch_copy(self._links, self._read(name).content)) is not None:
+                yield io.BytesIO(message)
+
+    def _read(self, name: str) -> HeldMessage:
+        return self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(name)))
 
     def is_recorded(self, name: str) -> bool:
         try:
-            self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(name)))
+            self._read(name)
         except UnknownMessage:
             return False
         return True

@@ -9,7 +9,7 @@ from raftcluster.internal.machines.feature_gate import FeatureTable
 UPKEEP: Final = "raftcluster.quarantine-upkeep"
 """Feature flag for the commands and rules listed in `FEATURES`.
 
-Until it is enabled, the quarantine behaves as in version 0.2.
+Log entries from before it was enabled are applied without them.
 """
 
 FEATURES: Final = FeatureTable(

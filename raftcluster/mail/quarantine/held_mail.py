@@ -22,12 +22,13 @@ from raftcluster import codec
 from raftcluster.errors import Refusal
 from raftcluster.extension import NodeContext
 from raftcluster.internal.arguments import invalid, to_address
+from raftcluster.internal.private import internals
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.timing.time_jumps import DAY_MS, unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS, Quarantine
+from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
@@ -35,7 +36,7 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.handing_back import HandingBack
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
-from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage
+from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage, read_message
 from raftcluster.mail.quarantine.proposals import cut
 from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search.index import SearchIndex
@@ -103,7 +104,7 @@ class HeldMail:
         delivery = PostfixDelivery(self._connect)
         quarantine.attach(KEY, self.copies.open, delivery)
         self.handing_back = HandingBack(context.links, context.local, self._other_members, delivery)
-        quarantine.delivery_for = self.handing_back.delivery_for
+        internals(quarantine).set_delivery_for(self.handing_back.delivery_for)
         self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
@@ -128,7 +129,7 @@ class HeldMail:
 
         It does not matter whether such a message is held now: another member may still have a discarded one's file.
         """
-        is_attached = self._quarantine.delivery_for is not None  # A program's own `attach` resets it.
+        is_attached = internals(self._quarantine).delivery_for is not None  # A program's own `attach` resets it.
         return is_attached and is_file_name(reference)
 
     def hold(self, envelope: Envelope, message: bytes | bytearray) -> str:
@@ -141,7 +142,8 @@ class HeldMail:
         first = {name.lower(): value for name, value in reversed(headers)}
         with self._stored(envelope, digest, message) as ident:
             try:
-                self._quarantine.show(ident)  # A capture under this node's former name would be a different command.
+                # A capture under this node's former name would be a different command.
+                self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(ident)))
             except UnknownMessage:
                 self._quarantine.capture(
                     envelope,
@@ -192,9 +194,9 @@ class HeldMail:
             return f"held messages left to fetch: {tally.to_fetch.number}"
         return None if tally.is_complete else "the held messages are not counted yet"
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the messages of the active alarms, by code."""
-        full = self.room.refusal() or self.copies.trouble or self.room.alarm()
+        full = self.room.refusal() or self.copies.problem or self.room.alarm()
         alarms = {"quarantine-full": full, "quarantine-loop": self._loop, "quarantine-copies": self._copies_alarm()}
         return {code: text for code, text in alarms.items() if text}
 
@@ -277,13 +279,11 @@ class HeldMail:
             raise OSError(f"{sockets.text(self._release)} (--release, a service in master.cf): {error}") from error
 
 
-def _read_lifetime(tables: ReadTables, now: int) -> float:
-    """Return the lifetime for a new message, extended to survive a pending jump of cluster time."""
+def _read_lifetime(tables: ReadTables, now: int) -> float | None:
+    """Return a lifetime with which a new message survives a pending jump of cluster time, or None without one."""
     jump_ms = unconfirmed_ms(now, time.time() * 1000)
     if not jump_ms:
-        return QUARANTINE_SECONDS
+        return None
     # Round to whole days, so that a retried capture is the same command.
     lifetime = read_settings(tables).retention + math.ceil(jump_ms / DAY_MS) * 86_400
-    if lifetime == QUARANTINE_SECONDS:  # This exact value would mean "use the retention".
-        lifetime += 1
     return min(lifetime, QUARANTINE_MAX_SECONDS)

@@ -45,8 +45,9 @@ from typing import Final, Literal, NamedTuple
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected, TryAgain
+from raftcluster.errors import Refusal, Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.internal.machines.machine_parts import (
@@ -137,7 +138,7 @@ class AlreadyDelivered(Rejected):
     code = "quarantine-delivered"
 
 
-class Claimed(TryAgain, Rejected):  # `KINDS` lists the direct subclasses of `Rejected`.
+class Claimed(TryAgain):
     """Another caller is delivering the message to this recipient."""
 
     code = "quarantine-claimed"
@@ -155,19 +156,19 @@ class Tampered(Rejected):
     code = "quarantine-tampered"
 
 
-class QuarantineFull(Rejected):
+class QuarantineFull(Refusal):
     """The quarantine is full, and no message can be evicted."""
 
     code = "quarantine-full"
 
 
-class DeliveryFailed(Rejected):
+class DeliveryFailed(Refusal):
     """The message was not delivered, and may be released again."""
 
     code = "quarantine-failed"
 
 
-KINDS: Final = {each.code: each for each in Rejected.__subclasses__() if each.__module__ == __name__}
+KINDS: Final = {each.code: each for base in REFUSALS for each in base.__subclasses__() if each.__module__ == __name__}
 """The error classes above, by code."""
 
 

@@ -9,6 +9,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.machine_parts import by_code
+from raftcluster.internal.utf8 import truncate
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.machine import (
     KINDS,
@@ -28,4 +29,4 @@ def propose(
 
 def cut(text: str) -> str:
     """Truncate `text` to the size limit of a `reason` or a `detail`."""
-    return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")
+    return truncate(text, limits.QUARANTINE_REASON_BYTES)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege
+from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import KINDS
+from raftcluster.mail.quarantine.release import malware_error
+from raftcluster.mail.quarantine.results import check_discarded, check_released
 from raftcluster.mail.results import (
     CensusPageDict,
     DiscardedDict,
@@ -33,6 +36,8 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
 
 CALLS: Final = CallTable(KINDS)
+_MALWARE_MINOR: Final = 9
+"""The lowest revision of the protocol at which the node checks a release for malware."""
 _BLOCK_BYTES: Final = 64 * KIB
 """Block size for sending an exported message, which may be larger than a frame."""
 
@@ -73,6 +78,14 @@ def _exported(extension: _Owner, *, id: str, author: str = "", deadline: float =
     return (message[begin : begin + _BLOCK_BYTES] for begin in range(0, len(message), _BLOCK_BYTES))
 
 
+def _released(extension: _Owner, **arguments: Any) -> Value:
+    return report_of(extension.quarantine.release_many, **arguments)
+
+
+def _discarded(extension: _Owner, **arguments: Any) -> Value:
+    return report_of(extension.quarantine.discard_many, **arguments)
+
+
 def _census(extension: _Owner, *, after: str = "") -> Value:
     return extension.census.page(after)._asdict()
 
@@ -81,20 +94,43 @@ def _copies(extension: _Owner, *, id: str) -> Value:
     return extension.census.of_message(id)
 
 
+class RemoteQuarantineInternals(NamedTuple):
+    """The private call of the quarantine that the command line makes."""
+
+    copies: Callable[[str], dict[str, str] | None]
+
+
 class RemoteQuarantine(ApiPart):
     """`Node.quarantine` in another process. The node holds the key and seals the envelopes."""
 
     def _to_capture(self, arguments: dict[str, Any]) -> dict[str, Value]:
         """Prepare the arguments of `capture`. The id is chosen here, so that a retry stores the envelope only once."""
         arguments = {**arguments, "envelope": arguments["envelope"].values()}
+        if arguments.get("lifetime") is None:
+            arguments.pop("lifetime", None)  # A node of 1.0 refuses None.
         preparation = Preparation(self._client, arguments.get("deadline"))
         if arguments.get("id") is None:
             arguments["id"] = preparation.read("quarantine.new_id")
         return preparation.with_time_left(arguments)
 
-    list, alist = CALLS.call("quarantine.list", Quarantine.list, returns=Returns[ListingDict], right="change")
+    def _to_release(self, arguments: dict[str, Any]) -> dict[str, Value]:
+        """Prepare the arguments of a release. A node of 1.0 refuses `malware` and makes no check, so we make it."""
+        connection = self._client.connection()
+        try:
+            about = connection.wait_about(self._client.patience(self._client.timeout))
+        finally:
+            self._client.release(connection)
+        if about["minor"] >= _MALWARE_MINOR:
+            return arguments
+        if not arguments.get("malware") and self.is_malware(arguments["id"]):
+            raise malware_error(arguments["id"])
+        return {name: value for name, value in arguments.items() if name != "malware"}
+
+    list, alist = CALLS.call(
+        "quarantine.list", Quarantine.list, returns=Returns[ListingDict], right="change", sends_consistency=True
+    )
     search, asearch = CALLS.call(
-        "quarantine.search", Quarantine.search, returns=Returns[SearchPageDict], right="change"
+        "quarantine.search", Quarantine.search, returns=Returns[SearchPageDict], right="change", sends_consistency=True
     )
     describe, adescribe = CALLS.call(
         "quarantine.describe", Quarantine.describe, returns=Returns[FoundMessageDict], right="change"
@@ -108,11 +144,17 @@ class RemoteQuarantine(ApiPart):
         "quarantine.export", Quarantine.export, _exported, returns=Returns[bytes], workers=False, to_result=b"".join
     )
     release, arelease = CALLS.call(
-        "quarantine.release", Quarantine.release, returns=Returns[RecipientStateDict], repeatable=False, right="change"
+        "quarantine.release",
+        Quarantine.release,
+        prepare=_to_release,
+        returns=Returns[RecipientStateDict],
+        repeatable=False,
+        right="change",
     )
     release_alone, arelease_alone = CALLS.call(
         "quarantine.release_alone",
         Quarantine.release_alone,
+        prepare=_to_release,
         returns=Returns[RecipientStateDict],
         repeatable=False,
         workers=False,
@@ -124,12 +166,19 @@ class RemoteQuarantine(ApiPart):
     release_many, arelease_many = CALLS.call(
         "quarantine.release_many",
         Quarantine.release_many,
+        _released,
+        check=lambda result: check_released(result, [each["outcome"] for each in result]),
         returns=Returns[builtins.list[ReleaseOutcomeDict]],
         repeatable=False,
         right="change",
     )
     discard_many, adiscard_many = CALLS.call(
-        "quarantine.discard_many", Quarantine.discard_many, returns=Returns[DiscardedDict], right="change"
+        "quarantine.discard_many",
+        Quarantine.discard_many,
+        _discarded,
+        check=lambda result: check_discarded(result, result["claimed"]),
+        returns=Returns[DiscardedDict],
+        right="change",
     )
     settings, asettings = CALLS.call(
         "quarantine.settings", Quarantine.settings, returns=Returns[QuarantineSettingsDict], right="read"
@@ -149,9 +198,13 @@ class RemoteQuarantine(ApiPart):
     )
 
     @CALLS.declared("quarantine.census", _census)
-    def census(self, after: str = "") -> CensusPageDict:
+    def _census(self, after: str = "") -> CensusPageDict:
         """Count the copies of one page of messages, starting after the id `after`. Each host checks its own files."""
 
     @CALLS.declared("quarantine.copies", _copies, right="change")
-    def copies(self, id: str) -> dict[str, str] | None:
+    def _copies(self, id: str) -> dict[str, str] | None:
         """Return the state of each host's copy of a message, by host name, or None if an application stores it."""
+
+    @property
+    def _internals(self) -> RemoteQuarantineInternals:
+        return RemoteQuarantineInternals(self._copies)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
+from raftcluster.internal.incomplete import incomplete
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import (
     HeldMessage,
@@ -122,3 +124,17 @@ def recipient_state(recipient: Recipient, release: Release) -> RecipientState:
     """Return a recipient of the envelope together with the state of the release to it."""
     fields = {**release._asdict(), **recipient._asdict()}
     return RecipientState(**{name: fields[name] for name in RecipientState._fields})
+
+
+def check_released(result: object, outcomes: Sequence[str]) -> None:
+    """Raise `Incomplete` with the `result` of `release_many`, unless all of its `outcomes` are deliveries."""
+    if others := [each for each in outcomes if each != "delivered"]:
+        text = f"{len(others)} of {len(outcomes)} releases are not known to be delivered"
+        raise incomplete(result, text, subject="release", remedy="the error's `result` has the outcome of each")
+
+
+def check_discarded(result: object, claimed: Sequence[str]) -> None:
+    """Raise `Incomplete` with the `result` of `discard_many`, if it has kept the messages `claimed`."""
+    if claimed:
+        text = f"messages that are being released were not discarded: {', '.join(claimed)}"
+        raise incomplete(result, text, subject="discard", remedy="discard them when their release has ended")

@@ -5,9 +5,8 @@ the message's file must therefore not be treated as held mail that has lost its 
 
 A mark may be missing, but it must never be wrong. It is therefore created without an fsync, but removed durably before
 the reply. A mark is a file that contains the modification time of the message's file, and it is valid only while that
-time matches. Versions before 0.5 do not know about marks, but they rewrite a message before acknowledging it, which
-invalidates its mark. The marks have their own folder, so that restoring a saved copy of the store does not bring back
-removed marks.
+time matches. The marks have their own folder, so that restoring a saved copy of the store does not bring back removed
+marks.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import read_file, refusals, sync_directory
 
 UNACKNOWLEDGED_FOLDER: Final = "quarantine-unacknowledged"
 
-log = get_logger("raftcluster.quarantine")
+log = get_queued_logger("raftcluster.quarantine")
 
 
 class Unacknowledged:
@@ -52,7 +51,7 @@ class Unacknowledged:
 
         Raises the same errors as `MessageStore.put`.
         """
-        with queued_logging(), self._lock:
+        with self._lock:
             may_be_acknowledged = ident in self._store and not self._is_marked(ident)
             self._store.put(ident, message)
             if may_be_acknowledged:

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.incomplete import report_of
 from raftcluster.mail.quarantine.machine import ID_BYTES
 from raftcluster.mail.quarantine.remote import RemoteQuarantine
 from raftcluster.mail.quarantine.results import Discarded
@@ -73,7 +74,7 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
     discarded = 0
     claimed: list[str] = []
     for start in range(0, len(ids), _DISCARD_STEP):
-        done = quarantine.discard_many(ids[start : start + _DISCARD_STEP], author=author, reason=reason)
+        done = report_of(quarantine.discard_many, ids[start : start + _DISCARD_STEP], author=author, reason=reason)
         discarded += done["messages"]
         claimed += done["claimed"]
     return Discarded(discarded, claimed)

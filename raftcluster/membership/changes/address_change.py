@@ -30,7 +30,7 @@ from raftcluster.membership.state.tables import ClusterView, check_address
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 log = get_logger("raftcluster.cluster")
 
@@ -136,7 +136,7 @@ class AddressAnnouncer(Background):
     """
 
     def __init__(
-        self, host: Host, directory: DataDirectory, node: dict[str, Any], open_stream: Callable[[str, str], Stream]
+        self, host: Host, directory: DataDirectory, node: dict[str, Any], open_stream: Callable[[str, str], TlsStream]
     ) -> None:
         super().__init__(f"move-{host.name}", is_needed=bool(node.get("announce")), postpone_seconds=RETRY_INTERVAL)
         self._host = host
@@ -178,7 +178,7 @@ class AddressAnnouncer(Background):
 
 def serve_announcement(
     host: Host,
-    stream: Stream,
+    stream: TlsStream,
     asked: Value,
     on_moved: Callable[[str, Address], None],
     locate: Callable[[Member], Address],

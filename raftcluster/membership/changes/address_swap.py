@@ -17,6 +17,7 @@ from itertools import count
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
@@ -68,5 +69,5 @@ def record_address(
         propose(["address", node_id, *address])
     finally:
         # In a longer cycle, a third member may still block the holder. Its announcements then keep trying.
-        with outside_once(), suppress(Rejected):
+        with outside_once(), suppress(*REFUSALS):
             record_address(holder.node_id, holder_address, read, propose, locate)

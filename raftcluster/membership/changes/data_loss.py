@@ -22,9 +22,9 @@ from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.state.records import Member
-from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.status import NodeStatus
 from raftcluster.transport.connect import dial_member
@@ -55,7 +55,7 @@ class StatusAnswer(NamedTuple):
 
     status: NodeStatus
     receipt: dict[str, int] | None
-    """The member's own receipt (see `consensus.receipts`). Releases up to 0.5.0 do not send one."""
+    """The member's own receipt (see `consensus.receipts`)."""
 
 
 class CountedFiles(Protocol):

@@ -25,9 +25,8 @@ excludes the member. If that fails because another voter is down, the member is 
 without that voter. A link does not prove that the other voters are up, since it outlasts a silent host by seconds.
 Nor does it prove that the member works, so the leader stops waiting if that has not helped (`_is_kept_in_vain`).
 
-A leader of release 0.8 keeps the member only for a generation that has already begun, so a node that removes itself
-starts that generation first. If the node is removed too early all the same, for example while it has no link to the
-leader, it reports the removal as still in progress (`is_relied_on`).
+A node that removes itself starts that generation first. If it is removed too early all the same, for example while it
+has no link to the leader, it reports the removal as still in progress (`is_relied_on`).
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ from typing import Final, Literal
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import InProgress, Rejected
+from raftcluster.internal.error_classes import try_again
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
-from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.generations import (
     RETIRE_TIMEOUT_MS,
     SWITCH_TIMEOUT_MS,

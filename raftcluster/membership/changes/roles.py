@@ -28,7 +28,8 @@ from dataclasses import replace
 from typing import Final
 
 from raftcluster.codec import Value, pack
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, TryAgain
+from raftcluster.internal.error_classes import try_again
 from raftcluster.membership.changes import promotion
 from raftcluster.membership.changes.removal import DOWN_REMEDY, Quorum, change_under_way, check_nobody_away
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
@@ -44,7 +45,6 @@ from raftcluster.membership.state.tables import (
     Commands,
     WritableClusterTables,
 )
-from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.generations import busy, endorsement_needed
 from raftcluster.membership.trust.manifests import is_endorsed
 
@@ -85,7 +85,7 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
         )
 
 
-def is_temporary(refusal: Rejected, view: ClusterView) -> bool:
+def is_temporary(refusal: TryAgain, view: ClusterView) -> bool:
     """Return True if a role change was refused only because another step is in progress.
 
     Such a step is a pending generation, or the amendment that names a newly promoted member. `view` is the view on

@@ -30,7 +30,7 @@ from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import check_address, expect
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 TRIAL_SECONDS: Final = 12.0
 """Timeout for trying an address. It is long because the resolver waits 5 s for each dead name server."""
@@ -58,7 +58,7 @@ class TriedAddresses(NamedTuple):
 
 
 @contextmanager
-def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) -> Iterator[Callable[[Value], None]]:
+def as_joiner(stream: TlsStream, listen: Address, progress: Callable[[str], None]) -> Iterator[Callable[[Value], None]]:
     """Run the joiner's side of the trial, listening on the node's future address in the meantime.
 
     Yields a handler for the member's `addresses` message. The handler tries each address, and sends back the findings.
@@ -81,7 +81,7 @@ def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) 
 
 
 def as_member(
-    stream: Stream, members: Sequence[Member], name: str, advertised: Address, reached: Address
+    stream: TlsStream, members: Sequence[Member], name: str, advertised: Address, reached: Address
 ) -> TriedAddresses:
     """Run the member's side of the trial: have the joiner try the addresses of `members`, then try the joiner's.
 
@@ -139,7 +139,7 @@ def _warning(name: str, address: Address) -> str:
     return f"warning: {name} does not answer at {sockets.text(address)}; check the firewall and its --advertise"
 
 
-def _peer(stream: Stream) -> Address:
+def _peer(stream: TlsStream) -> Address:
     host, port = to_address(stream.address, "peer")
     return host.removeprefix("::ffff:"), port
 

@@ -20,10 +20,12 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster.codec import Value, pack
-from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Removed, Unavailable
+from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Rejected, Removed, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of, to_address
+from raftcluster.internal.error_classes import REFUSALS, try_again
 from raftcluster.internal.host import Host
+from raftcluster.internal.old_releases import is_too_old_product
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.api import (
     DEFAULT_TOKEN_LIFETIME,
@@ -53,9 +55,9 @@ from raftcluster.transport.certificates import (
     verify_key,
     verify_token_signature,
 )
-from raftcluster.transport.handshake import printable
+from raftcluster.transport.handshake import VERSION_FIELD, printable
 from raftcluster.transport.ports import Address
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 log = get_logger("raftcluster.cluster")
 
@@ -78,11 +80,11 @@ class Admission:
         *,
         clock: Callable[[], float] = time.time,
         on_refused: Callable[[str, str, str], None] = lambda code, address, reason: None,
-        answer: Callable[[Stream, dict[Any, Value]], Value] | None = None,
+        answer: Callable[[TlsStream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
         linked: Callable[[], Collection[str]] | None = None,
         catching_up: Callable[[], Collection[str]] = tuple,
-        form: Callable[[Stream, bytes, Value], None] | None = None,
+        form: Callable[[TlsStream, bytes, Value], None] | None = None,
     ) -> None:
         """Connect to the rest of the node through callbacks.
 
@@ -117,7 +119,7 @@ class Admission:
         since = time.monotonic() - KEY_REFUSAL_RETENTION
         return {member for member, refused in self._key_refusals.copy().items() if refused > since}
 
-    def join(self, stream: Stream) -> None:
+    def join(self, stream: TlsStream) -> None:
         """Serve one unauthenticated connection until its request is answered or refused.
 
         The transport closes the stream afterwards.
@@ -142,7 +144,7 @@ class Admission:
                 self._join(protocol.parse(message, protocol.JOIN, protocol.JOIN_OPTIONAL), nonce, stream)
         except FrameError as error:
             self._refuse(stream, rejected("malformed", error.message))
-        except Rejected as error:
+        except REFUSALS as error:
             self._refuse(stream, error)
         except Unavailable as error:  # The connection was lost, or the cluster did not decide in time.
             log.info("the join request from %s failed: %s", stream.address, printable(str(error)))
@@ -190,7 +192,7 @@ class Admission:
                 last_text = text
         raise Unavailable(f"generation {number} was not issued within {seconds:g} s", remedy="try again")
 
-    def _abort_refusal(self, view: ClusterView, generation: Generation) -> Rejected:
+    def _abort_refusal(self, view: ClusterView, generation: Generation) -> TryAgain:
         """Return the refusal for a new host whose generation was aborted. It names the voters that are down."""
         text = f"generation {generation.number} was aborted: {generation.reason}"
         step = "take the step that raftcluster status shows on a member"
@@ -198,7 +200,7 @@ class Admission:
         missing = refusal_for_missing_voters(view, self._host.name, lambda node_id: node_id not in up)
         if missing is not None:
             text, step = f"{text}; {missing.message}", missing.remedy
-        return rejected("aborted", text, remedy=f"{step}; then join again with the same token and directory")
+        return try_again("aborted", text, remedy=f"{step}; then join again with the same token and directory")
 
     def begin(
         self, command: Value, progress: Progress = lambda text: None, prepare: Callable[[], None] = lambda: None
@@ -212,7 +214,7 @@ class Admission:
             try:
                 prepare()
                 return int(self._host.propose("cluster", command))
-            except Rejected as error:
+            except (Rejected, TryAgain) as error:
                 if error.code != "generation-under-way":
                     raise
                 text = f"waiting: {error.message}"
@@ -223,7 +225,7 @@ class Admission:
             progress(text)
             self._wait(seen, pause)
 
-    def _send_chain(self, since: Value, stream: Stream) -> None:
+    def _send_chain(self, since: Value, stream: TlsStream) -> None:
         """Send the manifest chain, starting at the link whose sequence number or root hash is `since`."""
         links = self._host.query("cluster", lambda tables, now: ClusterTables(tables).links())
         for position, link in enumerate(links):
@@ -231,7 +233,7 @@ class Admission:
                 stream.send({"chain": [later.values() for later in links[position:]]})
                 return
         if isinstance(since, int) and all(link.content().sequence < since for link in links):
-            raise rejected(protocol.CHAIN_BEHIND, f"{self._host.name} has not seen the latest certificates")
+            raise try_again(protocol.CHAIN_BEHIND, f"{self._host.name} has not seen the latest certificates")
         raise rejected(protocol.CHAIN_UNKNOWN, "this member's chain of manifests does not contain that root or number")
 
     def _is_member(self, node_id: Value) -> bool:
@@ -242,7 +244,7 @@ class Admission:
             _check_not_removed(member)
         return member is not None
 
-    def _join(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
+    def _join(self, asked: dict[str, Any], nonce: bytes, stream: TlsStream) -> None:
         """Admit a host that joins or rejoins, and send it its bundle. `asked` is its request."""
         skew_s = self._skew(asked)  # Later, the time that a removal has taken would count as an error of the clock.
         # A member that rejoins is first removed and invited. After that it joins like any other host.
@@ -257,7 +259,7 @@ class Admission:
         command = attributed(command, asked["name"], peer_host(stream), asked.get("reason", ""))
         try:
             number = self.begin(command, _progress(stream), lambda: self._prepare_generation(asked))
-        except Rejected as error:
+        except (Rejected, TryAgain) as error:
             # The name belongs to another node id, so this host may be that member without its data.
             namesake = self._host.query("cluster", ClusterView.read).named(asked["name"])
             if namesake is not None and namesake.node_id != asked["node"]:
@@ -268,7 +270,7 @@ class Admission:
         self._send_bundle(stream, asked["node"], number, [request_fingerprint(asked["request"])])
         log.info("%s (%s) has joined from %s, generation %d", asked["name"], asked["node"], stream.address, number)
 
-    def _try_addresses(self, asked: dict[str, Any], stream: Stream) -> Address | None:
+    def _try_addresses(self, asked: dict[str, Any], stream: TlsStream) -> Address | None:
         """Run the address trial, and update the request `asked` with the address to record for the joiner.
 
         Returns a new address for this node if it needs one, or else None.
@@ -292,7 +294,7 @@ class Admission:
         asked["host"], asked["port"] = tried.joiner
         return tried.member
 
-    def _replace(self, asked: dict[str, Any], nonce: bytes, stream: Stream, skew_s: float) -> None:
+    def _replace(self, asked: dict[str, Any], nonce: bytes, stream: TlsStream, skew_s: float) -> None:
         """Remove the rejoining member and store its token, unless that has already been done.
 
         The joiner's proofs, name, clock and compatibility are checked first, so that a member is not removed and then
@@ -349,13 +351,13 @@ class Admission:
         raise Unavailable("timed out waiting for a removal to finish", subject=member.name)
 
     def _current_view(self) -> ClusterView:
-        """Return a linearizable view of the tables. Raises `Rejected` if no leader is elected in time."""
+        """Return a linearizable view of the tables. Raises `TryAgain` if no leader is elected in time."""
         end = time.monotonic() + protocol.PROGRESS_INTERVAL
         while time.monotonic() < end:
             with suppress(Unavailable):
                 return self._host.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
             self._wait(self._changes, limits.RESEND_SECONDS)
-        raise rejected("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
+        raise try_again("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
 
     def _prepare_generation(self, asked: dict[str, Any]) -> None:
         """Start the joiner's generation ahead of `begin`, if the joiner is rejoining or a learner is down.
@@ -388,7 +390,7 @@ class Admission:
             starting = [learner.name for learner in absent if view.time - learner.joined_at < COLLECT_TIMEOUT_MS]
             if starting:
                 # This error code makes `begin` wait and retry.
-                raise rejected("generation-under-way", f"{', '.join(starting)} has just joined, and may be starting")
+                raise try_again("generation-under-way", f"{', '.join(starting)} has just joined, and may be starting")
             excluded = [learner.node_id for learner in absent]
             patient = True
             reason = ABSENT_REASON
@@ -406,7 +408,7 @@ class Admission:
             raise rejected("malformed", "not a valid join request")
         return self._host.query("cluster", lambda tables, now: ClusterTables(tables).invitation(token_id))
 
-    def _check_joiner(self, asked: dict[str, Any], nonce: bytes, stream: Stream, skew_s: float) -> None:
+    def _check_joiner(self, asked: dict[str, Any], nonce: bytes, stream: TlsStream, skew_s: float) -> None:
         """Raise `Rejected` if the joiner's token, proof or name is wrong, or if `_check_compatible` refuses it.
 
         The proof is checked right after the token's id, so that a host without the token's secret learns nothing
@@ -425,6 +427,10 @@ class Admission:
         if token.name != name:
             text = f"token {token.token_id} invites {token.name}, not {name}"
             raise rejected("token-name", text, subject=name, remedy=f"join with --node {token.name}")
+        # A host that rejoins repeats the product with which it first joined, whatever it runs now.
+        may_be_rejoining = "former" in asked or len(view.members) > len(view.live())
+        if VERSION_FIELD not in stream.greeting and not may_be_rejoining:
+            check_release(name, asked["product"])
         self._check_compatible(view, asked, skew_s)
 
     def _check_compatible(self, view: ClusterView, asked: dict[str, Any], skew_s: float) -> None:
@@ -475,7 +481,7 @@ class Admission:
         behind = {*self._catching_up()} - {returning.node_id}
         for member in view.live().values():
             if member.node_id in behind and ranks[member.role] >= ranks[returning.role]:
-                raise rejected(
+                raise try_again(
                     "catching-up",
                     f"{returning.name} needs a new certificate, which has to wait until {member.name} has caught up",
                     subject=member.name,
@@ -483,21 +489,21 @@ class Admission:
                 )
 
     def _check_endorsers(self, view: ClusterView, returning: Member) -> None:
-        """Raise `Rejected` if too few voters are up to endorse a generation for `returning`."""
+        """Raise `TryAgain` if too few voters are up to endorse a generation for `returning`."""
         if self._linked is None or view.head is None:
             return
         endorsers = view.chain_voters()
         up = [*self._linked(), returning.node_id]
         if not is_endorsed(endorsers, up):
             missing = " and ".join(sorted(view.members[node_id].name for node_id in endorsers if node_id not in up))
-            raise rejected(
+            raise try_again(
                 "endorsement-needed",
                 f"{returning.name} is running and is waiting for {missing} to endorse its new certificate",
                 subject=missing,
                 remedy=f"it retries automatically; raftcluster status on {self._host.name} shows the next step",
             )
 
-    def _readmit(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
+    def _readmit(self, asked: dict[str, Any], nonce: bytes, stream: TlsStream) -> None:
         """Renew the certificate of a member that missed a generation and proves that it holds a former key."""
         node_id = asked["returning"]
         request = asked["request"]
@@ -524,7 +530,7 @@ class Admission:
         self._send_bundle(stream, node_id, number, {*proven, request_fingerprint(request)})
         log.info("%s (%s) was readmitted from %s, generation %d", member.name, node_id, stream.address, number)
 
-    def _send_bundle(self, stream: Stream, node_id: str, number: int, pins: Collection[bytes]) -> None:
+    def _send_bundle(self, stream: TlsStream, node_id: str, number: int, pins: Collection[bytes]) -> None:
         """Wait for the host's bundle, send it, and wait for the host to confirm that it has stored it."""
         stream.send({"bundle": self.bundle(node_id, number, pins, _progress(stream)).message()})
         stream.receive()
@@ -539,7 +545,7 @@ class Admission:
             self._changes += 1
             self._changed.notify_all()
 
-    def _refuse(self, stream: Stream, error: Rejected) -> None:
+    def _refuse(self, stream: TlsStream, error: RaftclusterError) -> None:
         text = printable(error.message)  # It may quote the request, which anyone can send.
         log.warning("refused %s: %s: %s", stream.address, error.code, text)
         self._on_refused(error.code, peer_host(stream), text)
@@ -569,12 +575,27 @@ def generation_progress(view: ClusterView, number: int) -> str:
     return f"generation {number}: {step} {len(awaited) - len(missing)}/{len(awaited)}{waiting}"
 
 
-def peer_host(stream: Stream) -> str:
+def check_release(name: str, product: str) -> None:
+    """Raise `Rejected` if the product of the joiner `name` shows a release that is too old to link with this one.
+
+    Joiners up to 1.0.0 do not state their version in any other way. Under an application's own product, an old one is
+    refused only because it lacks a feature that the cluster has enabled.
+    """
+    if is_too_old_product(product):
+        raise rejected(
+            "incompatible",
+            f"{name} cannot join: it runs {product}, which is older than 1.0",
+            subject=name,
+            remedy="install the version that the members run",
+        )
+
+
+def peer_host(stream: TlsStream) -> str:
     """Return the peer's address without the port, for the audit trail."""
     return host_of(stream.address)
 
 
-def _join_message(cluster_id: str, asked: dict[str, Any], nonce: bytes, stream: Stream) -> bytes:
+def _join_message(cluster_id: str, asked: dict[str, Any], nonce: bytes, stream: TlsStream) -> bytes:
     """Return the bytes that the joiner's token has to sign."""
     assert stream.certificate is not None, "the transport sets it on served streams"
     about = [cluster_id, asked["token"], asked["name"]]
@@ -605,7 +626,7 @@ def _check_not_removed(member: Member) -> None:
         )
 
 
-def _progress(stream: Stream) -> Progress:
+def _progress(stream: TlsStream) -> Progress:
     return lambda text: stream.send({"progress": text})
 
 

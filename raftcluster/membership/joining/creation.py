@@ -38,7 +38,6 @@ def init(
     product: str,
     *,
     cluster: str | None = None,
-    lab: bool = False,
     mail: bool = True,
     two_hosts: bool = False,
     realm: str = "standalone",
@@ -51,9 +50,9 @@ def init(
 
     The node proposes the cluster's first command, `genesis`, when it starts.
 
-    `cluster` is the cluster's name, and defaults to the node's name. `lab` is kept for compatibility. `firewall` is the
-    result of the firewall's pre-installation check, or None for a node without firewall rules. `author` and `reason` go
-    into the audit trail. `sign` replaces the child process that mints certificates.
+    `cluster` is the cluster's name, and defaults to the node's name. `firewall` is the result of the firewall's
+    pre-installation check, or None for a node without firewall rules. `author` and `reason` go into the audit trail.
+    `sign` replaces the child process that mints certificates.
 
     Raises `Rejected` for a bad name or address, `StorageRefusal` if the directory is not empty, and `Refusal` if the
     minting process cannot run. Safe to retry after an interruption, because node.json is written last.
@@ -62,7 +61,9 @@ def init(
     check_address(*advertise)
     cluster_id = str(uuid.uuid4())
     node_id = str(uuid.uuid4())
-    facts = ClusterFacts(cluster_id, cluster or name, lab, product, SCHEMA, realm, node_id)
+    facts = ClusterFacts(
+        cluster_id, cluster or name, lab=False, product=product, schema=SCHEMA, realm=realm, founder=node_id
+    )
     with _directory(path) as directory:
         keystore = Keystore(directory, cluster_id, node_id)
         genesis = first_generation(keystore, FIRST_GENERATION, facts, name, advertise, product, sign)

@@ -36,7 +36,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.errors import FrameError, Rejected, StorageRefusal, Unavailable
+from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, StorageRefusal, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.system.directory_owner import as_owner
@@ -48,7 +48,6 @@ from raftcluster.membership.joining.join_protocol import (
     NONCE_BYTES,
     REJOIN_CONTEXT,
     Bundle,
-    JoinInterrupted,
     field,
     key_proofs,
     proof_message,
@@ -89,9 +88,10 @@ from raftcluster.transport.certificates import (
     verify_root,
 )
 from raftcluster.transport.connect import dial_rooted
+from raftcluster.transport.handshake import check_member_version
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 REQUEST_CONTEXT: Final = "raftcluster-request-v1"
 BUNDLE: Final = "bundle"
@@ -131,7 +131,7 @@ class FormerMember:
     """Number of rejoin requests that were not refused immediately. Any of them may have removed the member."""
 
     def exchange(
-        self, stream: Stream, request: Value, progress: Callable[[str], None], on_trial: Callable[[Value], None]
+        self, stream: TlsStream, request: Value, progress: Callable[[str], None], on_trial: Callable[[Value], None]
     ) -> Bundle:
         """Send the request to rejoin, and wait for the bundle."""
         reports: list[str] = []
@@ -144,12 +144,10 @@ class FormerMember:
         stream.send(request)
         try:
             return receive_bundle(stream, on_progress, on_trial)
-        except Rejected as error:
+        except (Rejected, TryAgain):
             # A refusal before any progress means that this request did not remove the member.
             if not reports:
                 self.open_requests -= 1
-            if error.code == "malformed":
-                raise rejected("older-version", f"{stream.address} runs a version without `rejoin`") from error
             raise
 
 
@@ -204,6 +202,7 @@ def join(
         node_id = _begin_attempt(directory, token.id)
         # The greeting is not verified. A forged one can only lead to an offer that the members refuse.
         greeting = request_greeting(address, listen[0])
+        check_member_version(greeting)
         schema, features = offer(has_mail(greeting))
         hello = {"product": product, "schema": dict(schema), "migrating": targets(checked(features))}
         root, stream = _dial(address, listen[0], greeting["root"], token, hello, progress)
@@ -263,9 +262,11 @@ def _after_request() -> Iterator[None]:
     """Report a lost connection or a timeout as an unknown outcome, since the cluster may have admitted the host."""
     try:
         yield
+    except TryAgain:  # The member has answered.
+        raise
     except Unavailable as error:
         remedy = "the cluster may have admitted this host; run the same command again to finish"
-        raise JoinInterrupted(error.message, subject=error.subject, remedy=remedy) from error
+        raise OutcomeUnknown(error.message, subject=error.subject, remedy=remedy) from error
 
 
 def _dial(
@@ -275,14 +276,14 @@ def _dial(
     token: Token,
     hello: Mapping[str, Any],
     progress: Callable[[str], None],
-) -> tuple[bytes, Stream]:
+) -> tuple[bytes, TlsStream]:
     """Connect to the host at `address`, verifying it against its root. Return that root and the connection.
 
     `origin` is the local address to connect from. `presented` is the root from the host's greeting, which must be the
     token's root or a proven successor.
     """
 
-    def dial(root: bytes) -> tuple[bytes, Stream]:
+    def dial(root: bytes) -> tuple[bytes, TlsStream]:
         _check_root(address, origin, root, token, hello, progress)
         return root, dial_rooted(address, root, hello, origin=origin)
 

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from raftcluster.codec import Value, pack
-from raftcluster.errors import FrameError, OtherCluster, OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.errors import FrameError, OtherCluster, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import check_address, expect
@@ -38,7 +38,7 @@ from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.handshake import NO_CLUSTER
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.sockets import Resolve
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 NONCE_BYTES: Final = 16
 PROGRESS_INTERVAL: Final = 5.0
@@ -70,8 +70,7 @@ JOIN: Final = {
 JOIN_OPTIONAL: Final = {"reason": str, "features": list, "former": list, "reached": str}
 """Optional fields of a join request.
 
-`former` is [node id, public key of the token, proofs as in `READMISSION`]. Older releases that do not know this field
-refuse the request as `malformed`. See `address_trial` for `reached`.
+`former` is [node id, public key of the token, proofs as in `READMISSION`]. See `address_trial` for `reached`.
 """
 READMISSION: Final = {"returning": str, "nonce": bytes, "time": int, "request": bytes, "proofs": list}
 """Fields of a readmission request.
@@ -236,7 +235,7 @@ def request_greeting(address: Address, origin: str) -> dict[str, Any]:
         return dict(stream.greeting)
 
 
-def public_query(stream: Stream, query: dict[str, Value]) -> Value:
+def public_query(stream: TlsStream, query: dict[str, Value]) -> Value:
     """Send a query that needs no proof on a newly opened stream, and return the answer, which may be a refusal."""
     stream.receive()  # Only a proof needs the member's opening nonce.
     stream.send(query)
@@ -284,15 +283,8 @@ def request_chain(
         return [ManifestLink.check(values) for values in answer["chain"]]
 
 
-class JoinInterrupted(OutcomeUnknown, Unavailable):
-    """The request to join was sent, and may have been committed, but no bundle arrived.
-
-    It is also an `Unavailable`, which released versions raised in this case.
-    """
-
-
 def receive_bundle(
-    stream: Stream, progress: Callable[[str], None], on_trial: Callable[[Value], None] = lambda message: None
+    stream: TlsStream, progress: Callable[[str], None], on_trial: Callable[[Value], None] = lambda message: None
 ) -> Bundle:
     """Wait for the bundle. Raises the member's refusal, or `Unavailable` when the member is gone."""
     last_text = ""

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftcluster.errors import TryAgain
+from raftcluster.internal.error_classes import try_again
 from raftcluster.membership.state.tables import ClusterView
-from raftcluster.membership.temporary import try_again
 
 
 def refusal_for_missing_voters(view: ClusterView, me: str, is_down: Callable[[str], bool]) -> TryAgain | None:

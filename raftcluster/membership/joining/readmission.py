@@ -19,7 +19,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
-from raftcluster.errors import LinkRefused, RaftclusterError, Rejected, Removed, Unavailable
+from raftcluster.errors import LinkRefused, RaftclusterError, Rejected, Removed, TryAgain, Unavailable
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.joining.join_protocol import (
     CHAIN_BEHIND,
@@ -40,7 +40,7 @@ from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport.connect import dial_rooted
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.sockets import Resolve
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 
 log = get_logger("raftcluster.cluster")
 
@@ -108,7 +108,7 @@ class ReadmissionClient:
                     self.other_chains |= {peer.node_id}
                 else:
                     self.other_chains -= {peer.node_id}
-        refusals = [error for error in errors if not isinstance(error, Unavailable)]
+        refusals = [error for error in errors if isinstance(error, TryAgain) or not isinstance(error, Unavailable)]
         if is_current and not refusals:
             return None
         # A refusal is more informative than an unreachable peer.
@@ -166,7 +166,7 @@ class ReadmissionClient:
                 raise Unavailable(f"{error.message}, but the chain of manifests does not confirm that yet") from error
             raise Removed(error.message, subject=error.subject, remedy=error.remedy) from error
 
-    def _dial(self, address: Address, root: bytes) -> Stream:
+    def _dial(self, address: Address, root: bytes) -> TlsStream:
         return dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False, resolve=self._resolve)
 
     def _check_member(self, address: Address, root: bytes) -> None:

@@ -44,8 +44,8 @@ class NodeState:
 
     Certificates that it mints might then not be valid yet according to the clocks of a quorum.
     """
-    product: str = ""
-    """The running application, as "name/version"."""
+    product: str | None = None
+    """The running application, as "name/version". With None, the node reports neither it nor its features."""
     features: Collection[str] = ()
     """The features that the application supports, sorted."""
     founder: bool = False
@@ -78,6 +78,11 @@ class Propose(Action):
     """Propose a command to the `cluster` state machine."""
 
     command: Value
+
+
+@dataclass(frozen=True, slots=True)
+class ReportBaseline(Action):
+    """Propose the commands that `decisions.baseline_reports` returns for the latest tables."""
 
 
 @dataclass(frozen=True, slots=True)

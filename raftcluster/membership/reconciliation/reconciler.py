@@ -17,11 +17,12 @@ from queue import SimpleQueue
 from typing import Any, Final, Protocol
 
 from raftcluster.codec import Value, unpack
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Removed, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Removed, TryAgain, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.membership.changes.removal import is_renewal_urgent
@@ -29,6 +30,7 @@ from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.reconciliation import actions
 from raftcluster.membership.reconciliation.actions import Action, NodeState
 from raftcluster.membership.reconciliation.decisions import (
+    baseline_reports,
     decide,
     has_majority,
     missing_endorsers,
@@ -51,7 +53,7 @@ from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
 from raftcluster.transport.sockets import Resolve
 
-log = get_logger("raftcluster.cluster")
+log = get_queued_logger("raftcluster.cluster")
 
 STEP_INTERVAL: Final = 1.0
 """Maximum seconds between two steps of the reconciler."""
@@ -203,7 +205,7 @@ class Reconciler(Background):
         self._moved: dict[str, tuple[Address, Address]] = {}
         self._isolated_since: float | None = None
         self._readmission_at = -READMISSION_INTERVAL
-        self.refusal: Rejected | None = None
+        self.refusal: RaftclusterError | None = None
         """While this node is isolated, the members' most recent refusal to readmit it.
 
         May be read from any thread.
@@ -230,7 +232,7 @@ class Reconciler(Background):
         self._answers.put(OutcomeUnknown("the node was closed in the meantime", subject=self._host.name))
         self.join()
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the messages of the active alarms, by code. May be called from any thread."""
         return dict(self._alarms)
 
@@ -271,32 +273,32 @@ class Reconciler(Background):
         self._configure_links(view)
         self._store_chain(view)
         self._store_name(view)
-        troubles: dict[str, str] = {}
+        alarms: dict[str, str] = {}
         pause = self._interval_s
         is_cut_off = False
         for action in decide(view, self._state(view)):
             if isinstance(action, actions.Alarm):
-                troubles[action.code] = action.text
+                alarms[action.code] = action.text
                 continue
             # After failing to reach the leader, try only readmission, which does not need a leader.
             if is_cut_off and not isinstance(action, actions.RequestReadmission):
                 continue
             try:
                 self._perform(action, view)
-            except (Unavailable, OutcomeUnknown) as error:
-                log.debug("%s: %s", type(action).__name__, error)
-                is_cut_off = True
             except (RaftclusterError, OSError) as error:
-                if isinstance(error, Rejected) and error.code in OVERTAKEN and isinstance(action, REPORTS):
+                if isinstance(error, Unavailable | OutcomeUnknown) and not isinstance(error, TryAgain):
+                    log.debug("%s: %s", type(action).__name__, error)
+                    is_cut_off = True
+                elif isinstance(error, REFUSALS) and error.code in OVERTAKEN and isinstance(action, REPORTS):
                     log.debug("%s: %s", type(action).__name__, error)
                 else:
-                    troubles[_code(error)] = f"{type(action).__name__}: {error}"
+                    alarms[_code(error)] = f"{type(action).__name__}: {error}"
             else:
                 pause = min(pause, RELINK_INTERVAL if isinstance(action, actions.Relink) else PAUSE_AFTER_ACTION)
-        for code, text in troubles.items():
+        for code, text in alarms.items():
             if self._alarms.get(code) != text:
                 log.warning("%s", text)
-        self._alarms = troubles
+        self._alarms = alarms
         return pause
 
     def _step(self) -> float:
@@ -443,6 +445,8 @@ class Reconciler(Background):
                 self._propose(command)  # Every founder makes it, so do not audit it as an upgrade.
             case actions.Propose(["report", *_] as command):
                 self._propose(command, "")
+            case actions.ReportBaseline():
+                self._report_baseline()
             case actions.Propose(command):
                 self._propose(command)
             case actions.Renew():
@@ -489,6 +493,13 @@ class Reconciler(Background):
         error = answers.get()
         if error is not None:
             raise error
+
+    def _report_baseline(self) -> None:
+        """Report the baseline features for the absent members. The audit trail omits this, since it is no upgrade."""
+        # A report that is built from outdated tables would overwrite what the member has reported since.
+        view = self._host.query("cluster", ClusterView.read, consistency="linearizable", deadline=PROPOSE_TIMEOUT)
+        for command in baseline_reports(view, self._state(view)):
+            self._propose(command)
 
     def _mint(self, number: int, requests: dict[str, bytes], view: ClusterView) -> None:
         """Mint the root and the certificates of a generation, and propose them."""
@@ -546,7 +557,7 @@ class Reconciler(Background):
             self._on_removed()
             self._stopped = True
             return
-        except Rejected as error:
+        except REFUSALS as error:
             refusal = error
             raise
         finally:

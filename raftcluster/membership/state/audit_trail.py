@@ -37,7 +37,7 @@ ITSELF: Final = "raftcluster"
 class MembershipChange(TableRow):
     """One entry of the audit trail."""
 
-    NOUN = "change"
+    _NOUN = "change"
 
     number: int
     """Sequence number, starting at 1 and continuing across `restore` and `recover`."""

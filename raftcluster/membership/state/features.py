@@ -12,11 +12,12 @@ and is proposed only once every member supports that feature:
 4. An enabled feature stays enabled. An application that does not support it can neither join nor start, and stops if it
    is running.
 
-A founder is the only member, so a new cluster has all of its features from the start. Releases before 1.0 report most
-of the library's features only once another member has, so in a mixed cluster they follow the first newer member.
+A founder is the only member, so a new cluster has all of its features from the start. Before code proposes a gated
+command, it calls `Members.enable_feature`, which waits for reports that are under way, and names the members that lack
+the feature.
 
-Before library code proposes a gated command, it calls `Members.enable_feature`, which waits for reports that are under
-way, and names the members that lack the feature.
+The `BASELINE` is the exception. No member can link without those features, so the others report them for a member that
+is absent, and no caller waits for them. Their gates remain, because a stored log may begin before they were enabled.
 
     facts    "features" -> {node id: [names]}    "enabled" -> [names], both sorted
 """
@@ -35,12 +36,34 @@ from raftcluster.membership.state.tables import FACTS, ClusterView, WritableClus
 
 LIBRARY_PREFIX: Final = "raftcluster."
 """Prefix of the library's own features."""
+BASELINE: Final = frozenset(
+    [
+        "raftcluster.batches",
+        "raftcluster.config-pieces",
+        "raftcluster.greylist-any-delay",
+        "raftcluster.greylist-dns",
+        "raftcluster.greylist-free-texts",
+        "raftcluster.greylist-inherited",
+        "raftcluster.greylist-list-files",
+        "raftcluster.greylist-paced-expiry",
+        "raftcluster.greylist-senders",
+        "raftcluster.greylist-training",
+        "raftcluster.id-per-command",
+        "raftcluster.migrations",
+        "raftcluster.observers",
+        "raftcluster.pinned-commands",
+        "raftcluster.preferred-leaders",
+        "raftcluster.quarantine-upkeep",
+        "raftcluster.rename-member",
+        "raftcluster.rename-product",
+    ]
+)
+"""The features of 1.0.0, the oldest release that can link with this one. A later feature must not be added here."""
 ASSUMED: Final = "assumed_features"
 """Key in node.json that is set if a backup was restored without `features`. It lists the application's own features.
 
-The list comes from the backup. Applications written for the earliest build of 0.1 declare no features for a restored
-cluster. An application that declares none is therefore assumed to support the listed features, and the node raises an
-alarm until they are declared.
+The list comes from the backup. An application that declares no features is assumed to support the listed ones, and the
+node raises an alarm until they are declared.
 """
 MAX_FEATURES: Final = 64
 """Maximum number of features that one application may support, including the library's own."""
@@ -90,6 +113,11 @@ def store_reports(tables: WritableClusterTables, reports: Mapping[str, Sequence[
     if added:
         tables.put(FACTS, b"enabled", pack(sorted([*enabled, *added])))
     return added
+
+
+def missing_baseline(enabled: Collection[str], supported: Collection[str]) -> set[str]:
+    """Return the `BASELINE` features that are not enabled yet. A node without mail supports only some of them."""
+    return {name for name in supported if name in BASELINE and name not in enabled}
 
 
 def listed(view: ClusterView) -> list[Feature]:

@@ -28,7 +28,7 @@ class TableRow:
     """Base class for dataclasses that are stored as a list of their fields, in order."""
 
     __match_args__: ClassVar[tuple[str, ...]]
-    NOUN: ClassVar[str]
+    _NOUN: ClassVar[str]
     """What the row type is called in error messages.
 
     Those messages are part of replicated results, so this name must stay the same if the class is renamed.
@@ -51,7 +51,7 @@ class TableRow:
     def of(cls, values: Value) -> Self:
         """Build a row from a list of its field values. Raises `FrameError` if the number of values is wrong."""
         if not isinstance(values, list) or len(values) != len(cls.__match_args__):
-            raise FrameError(f"not a {cls.NOUN}", subject=cls.NOUN)
+            raise FrameError(f"not a {cls._NOUN}", subject=cls._NOUN)
         return cls(*values)
 
 
@@ -59,7 +59,7 @@ class TableRow:
 class Member(TableRow):
     """A current or removed member of the cluster."""
 
-    NOUN = "member"
+    _NOUN = "member"
 
     node_id: str
     """A UUID, also found in the certificate's subject alternative name. It survives name and address changes."""
@@ -88,7 +88,7 @@ class Member(TableRow):
 class Invitation(TableRow):
     """The cluster's record of a join token. It has the token's public key, but not its secret."""
 
-    NOUN = "invitation"
+    _NOUN = "invitation"
 
     token_id: str
     public_key: bytes
@@ -107,7 +107,7 @@ class Invitation(TableRow):
 class Generation(TableRow):
     """One root with its member certificates, and the cluster's progress in rolling them out."""
 
-    NOUN = "generation"
+    _NOUN = "generation"
 
     number: int
     phase: Phase
@@ -160,7 +160,7 @@ class Generation(TableRow):
 class Amendment(TableRow):
     """A pending change to the manifest chain's voters that issues no new certificates (see `changes.promotion`)."""
 
-    NOUN = "amendment"
+    _NOUN = "amendment"
 
     sequence: int
     manifest: bytes
@@ -172,7 +172,7 @@ class Amendment(TableRow):
 class ClusterFacts(TableRow):
     """The cluster's identity. After genesis, only the product can change."""
 
-    NOUN = "facts"
+    _NOUN = "facts"
 
     cluster_id: str
     name: str
@@ -188,7 +188,7 @@ class ClusterFacts(TableRow):
 class Destruction(TableRow):
     """The decision to destroy the cluster."""
 
-    NOUN = "destruction"
+    _NOUN = "destruction"
 
     event_id: str
     reason: str

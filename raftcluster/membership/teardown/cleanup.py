@@ -4,8 +4,8 @@
    `cluster-destroyed` event to the node's event log and the system log, and copy the event log to the archive.
 2. Mark: Write a marker to the data directory. It contains everything that the remaining steps need.
 3. Stop: Stop the node.
-4. Remove: Delete the firewall rules, the keys and certificates, the genesis, the tables, the log, and then everything
-   else except the archive. The marker is deleted last.
+4. Remove: Delete the firewall rules, the keys and certificates, the genesis, the tables, the log, and then the node's
+   other entries except the archive. An operator's files stay. The marker is deleted last.
 5. Restore: Remove the directory and its parents, unless they existed before the node.
 
 If software that `push` installed for this node is to be removed as well, the marker is kept and step 5 is skipped. The
@@ -31,14 +31,14 @@ from typing import Any, Final
 from raftcluster.errors import StorageRefusal
 from raftcluster.internal import failpoints
 from raftcluster.internal.system.file_status import exists, is_dir, is_symlink
-from raftcluster.internal.system.volumes import own_names
 from raftcluster.storage.directory import (
-    DESTROYED,
+    EXTENSION_FOLDERS,
     TEARDOWN_MARKER,
     DataDirectory,
     check_before,
     check_node,
     damaged,
+    node_names,
     read_object,
     refusals,
     sync_directory,
@@ -104,8 +104,8 @@ def find_marker(path: str | os.PathLike[str]) -> TeardownMarker | None:
 
 
 def is_wiped(path: str | os.PathLike[str]) -> bool:
-    """Return True if the data directory holds nothing but the teardown marker and the tombstone archive."""
-    return own_names(Path(path)) <= {MARKER, DESTROYED}
+    """Return True if the data directory holds nothing of the node but the teardown marker and the tombstone archive."""
+    return not node_names(Path(path))
 
 
 def wipe(
@@ -126,8 +126,8 @@ def wipe(
     if not is_marked(root):
         return
     before = read_marker(root).before
-    other_names = own_names(root).difference(_REMOVED_FIRST, (MARKER, DESTROYED))
-    for name in (*_REMOVED_FIRST, *sorted(other_names)):
+    other_names = node_names(root).difference(_REMOVED_FIRST, [EXTENSION_FOLDERS])
+    for name in (*_REMOVED_FIRST, *sorted(other_names), EXTENSION_FOLDERS):  # A resumed teardown needs that file.
         failpoints.reach("destroy.wipe")
         target = root / name
         if not is_symlink(target) and is_dir(target):

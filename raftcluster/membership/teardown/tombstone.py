@@ -47,7 +47,7 @@ _CLUSTER_ID: Final = re.compile(r"[0-9a-f-]{36}")
 class DestructionStatement(TableRow):
     """The signed part of a tombstone."""
 
-    NOUN = "statement"
+    _NOUN = "statement"
 
     context: str
     """Always `CONTEXT`."""

@@ -35,6 +35,7 @@ from typing import Final, TypeVar
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.membership.state.features import store_reports
 from raftcluster.membership.state.records import (
     ClusterFacts,
@@ -493,7 +494,7 @@ def _overdue(tables: WritableClusterTables, time: int, number: int) -> Value:
     if not pending.patient:
         try:
             tables.put_generation(exclude(tables, pending, late_ids))
-        except Rejected as error:
+        except REFUSALS as error:
             # Too few members would be left, so this generation is aborted as well.
             reason = f"{reason}, and {error.message}"
         else:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 
-from raftcluster.errors import FrameError, Rejected
+from raftcluster.errors import Rejected
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.trust.manifests import Manifest, ManifestLink, endorsed, majority
 from raftcluster.transport.certificates import (
@@ -129,8 +129,6 @@ def check_root(link: ManifestLink) -> None:
     try:
         subject = root_subject(link.root)
         verify_manifest(link.root, link.manifest, link.signature)
-    except FrameError:
-        raise
     except Rejected as error:
         raise _broken(manifest, f"is not signed by its root: {error.message}") from error
     if subject != (manifest.cluster_id, manifest.generation):

@@ -30,7 +30,7 @@ LINK: Final = "raftcluster-link-v1"
 class Manifest(TableRow):
     """The content that a root signs and the previous voters endorse."""
 
-    NOUN = "manifest"
+    _NOUN = "manifest"
 
     context: str
     """Always `MANIFEST`."""
@@ -61,7 +61,7 @@ class Manifest(TableRow):
 class ManifestLink(TableRow):
     """One link of the manifest chain, as stored and sent. It contains nothing secret."""
 
-    NOUN = "link"
+    _NOUN = "link"
 
     manifest: bytes
     root: bytes

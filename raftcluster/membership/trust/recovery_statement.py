@@ -36,7 +36,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.changes.removal import Quorum
@@ -50,7 +50,7 @@ from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.handshake import NO_CLUSTER, printable
 from raftcluster.transport.ports import Address, Links
 
-log = get_logger("raftcluster.cluster")
+log = get_queued_logger("raftcluster.cluster")
 
 STATEMENT: Final = "statement"
 """Name of the statement's file in the data directory, and its key in the greeting."""
@@ -278,7 +278,7 @@ class RecoveryInquiry(Background):
         self._abort()
         super().close()
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the messages of the active alarms, by code. May be called from any thread."""
         alarms = {
             "other-cluster": "; ".join(sorted(filter(None, self._other_clusters.copy().values()))),
@@ -308,7 +308,7 @@ class RecoveryInquiry(Background):
         Returns what is still known of that member, or None if there is no such host. Nothing is committed, because the
         host may already have suspended this node.
         """
-        with queued_logging(), self._lock:
+        with self._lock:
             recovery = self._node.get("recovered_from", {})
             for name, (host, port) in recovery.get(GIVEN_UP, {}).items():
                 node_id, _ = recovery.get(FORMER_KEYS, {}).get(name, ("", []))

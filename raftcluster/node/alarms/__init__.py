@@ -1,6 +1,6 @@
 """Alarms: conditions that need an operator. Each is announced once per cluster, or per side of a partition.
 
-`catalogue` lists the built-in alarms. A node's components report their current faults through `troubles()`, and a fault
+`catalogue` lists the built-in alarms. A node's components report their current faults through `alarms()`, and a fault
 that persists becomes an alarm. The thread in `monitor` loops over these steps:
 
 1. `sampler` measures the node's state, and gets the state of the disk from `disk_watch`.

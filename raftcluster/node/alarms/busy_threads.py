@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 
 LOOK_SECONDS: Final = 2.0
@@ -27,7 +27,7 @@ It is also the CPU time that a thread must use between two polls to count as bus
 """
 REMEMBERED_SECONDS: Final = 60.0
 
-log = get_logger("raftcluster.node")
+log = get_queued_logger("raftcluster.node")
 
 
 class BusyThreads(Background):

@@ -380,6 +380,17 @@ _DISKS_AND_DATA: Final = (
         ends="when the free space is a quarter above the threshold",
     ),
     AlarmKind(
+        "volume",
+        meaning="""
+            A node's data directory is on tmpfs, FUSE, a network file system or a `volatile` overlay, so the node can
+            lose changes that it has acknowledged. A directory in `/tmp` or in `TMPDIR` is a trial, and raises no alarm.
+            """,
+        remedy="""
+            Stop the node, and move its directory to a local disk. In a container, use a persistent volume.
+            """,
+        ends="when the node is restarted without that fault",
+    ),
+    AlarmKind(
         "storage",
         level="critical",
         is_measured=True,
@@ -532,8 +543,7 @@ _CERTIFICATES_AND_CLOCKS: Final = (
         "certificate-not-yet-valid",
         meaning="""
             This node's certificate is dated in the future. Either the clocks were ahead when the certificate was made,
-            or this host's clock is more than an hour behind. Hosts cannot join meanwhile, and nodes of older releases
-            cannot connect.
+            or this host's clock is more than an hour behind. Hosts cannot join meanwhile.
             """,
         remedy="""
             Correct the clocks. If the date of the certificates is wrong, the leader renews them once a majority of
@@ -625,6 +635,18 @@ _FORMING_AND_SETTINGS: Final = (
         ends="when the node is restarted without that fault",
     ),
     AlarmKind(
+        "exposed",
+        meaning="""
+            Others could join the cluster, or misuse a node. Either [the roster's
+            secret](../cluster/roster.md#the-secret) is easy to guess or open to every user of the host, or the node
+            runs as root in a directory that belongs to another user.
+            """,
+        remedy="""
+            Do what the text says, and restart the node. If somebody may have read the secret, change it on all hosts.
+            """,
+        ends="when the node is restarted without that fault",
+    ),
+    AlarmKind(
         "variables",
         meaning="""
             An environment variable for `raftcluster serve` does not have the effect that you probably intended. The
@@ -643,12 +665,13 @@ _FORMING_AND_SETTINGS: Final = (
         meaning="""
             A host cannot put a value of the configuration into effect. It cannot write a [shared
             table](../mail/shared-tables.md#when-postfix-sees-a-change), or a function that your program gave to
-            `config.apply` has failed or has not returned for 30 s, in the node or in a worker.
+            `config.apply` has failed or has not returned for 30 s, in the node or in a worker. Or your program's type
+            refuses a stored value, so `config.load` uses an earlier one.
             """,
         remedy="""
             Correct the value, or fix the cause that the text names. The node or the worker retries automatically. If a
-            worker exits, the node forgets its error within three minutes. If a function never returns, give its
-            blocking calls a timeout, and restart its process.
+            worker exits, or the program stops calling `load`, the node forgets the error within three minutes. If a
+            function never returns, give its blocking calls a timeout, and restart its process.
             """,
         ends="when the value is in effect",
     ),

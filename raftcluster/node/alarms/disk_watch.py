@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from raftcluster.internal import limits
 from raftcluster.internal.closing import open_descriptor
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
 DISK_PROBE_SECONDS: Final = 2.0
 """Interval between the fsync calls that test whether the disk responds."""
@@ -22,7 +22,7 @@ The other probes have nothing to sync. If the disk has no write cache, their fsy
 """
 
 
-log = get_logger("raftcluster.alarms")
+log = get_queued_logger("raftcluster.alarms")
 
 
 class DiskSpace(NamedTuple):

@@ -39,27 +39,24 @@ def unfit_reason(status: NodeStatus) -> str:
 
 def alarmed_reason(status: NodeStatus) -> str:
     """Return the reason if an alarm marks the node as unfit, or an empty string otherwise."""
-    codes = {row["code"] for row in status.get("cluster_alarms", ()) if row["subject"] in ("", status["name"])}
+    codes = {row["code"] for row in status["cluster_alarms"] if row["subject"] in ("", status["name"])}
     reasons = [unready for code in codes if (unready := kind_of(code).unready)]
     return min(reasons).reason if reasons else ""
 
 
 def _missing_evidence(status: NodeStatus) -> str:
-    """Return why the node is unfit, judging by its status without the alarms, or "" if the status shows no reason.
-
-    The status of a node before release 0.4 lacks `state_age` and `alarms_age`, so those checks are skipped.
-    """
+    """Return why the node is unfit, judging by its status without the alarms, or "" if the status shows no reason."""
     if status["failure"]:
         return "the node has failed"
     if status["storage"] != "ok":
         return f"storage {status['storage']}"
     if not status["members"]:
         return "waiting for the cluster's tables"
-    state_age = status.get("state_age", 0.0)
+    state_age = status["state_age"]
     if state_age is None or state_age > BEHIND_SECONDS:
         return "catching up" if has_leader(status) else "no leader"
     if status["commit_index"] - status["applied_index"] > READY_ENTRIES:
         return "catching up"
-    if status.get("alarms_age", 0.0) > UNWATCHED_SECONDS:
+    if status["alarms_age"] > UNWATCHED_SECONDS:
         return "the alarm monitor has stalled"
     return ""

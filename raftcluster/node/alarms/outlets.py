@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
+from raftcluster.internal.utf8 import truncate
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications
@@ -63,7 +64,7 @@ def publish(notifications: Notifications, change: AlarmChange) -> None:
     """
     alarm = change.alarm
     # The key must leave room for a slash, and for a number of up to 20 digits.
-    prefix = _truncate(f"alarm/{alarm.code}/{alarm.subject}", notifications_limits.NOTIFICATION_KEY_BYTES - 21) + "/"
+    prefix = truncate(f"alarm/{alarm.code}/{alarm.subject}", notifications_limits.NOTIFICATION_KEY_BYTES - 21) + "/"
     key = f"{prefix}{change.number}"
     published = notifications.list(acknowledged=True, consistency="linearizable")
     known = [each for each in published if each.key.startswith(prefix)]
@@ -72,7 +73,7 @@ def publish(notifications: Notifications, change: AlarmChange) -> None:
     if not any(each.key == key for each in known):  # The previous leader may have published it.
         position = notifications.publish(
             alarm.level if change.is_raised else "info",
-            _truncate(change.message, notifications_limits.NOTIFICATION_TEXT_BYTES),
+            truncate(change.message, notifications_limits.NOTIFICATION_TEXT_BYTES),
             key=key,
             payload={"code": alarm.code, "subject": alarm.subject, "raised": change.is_raised},
         )
@@ -80,8 +81,3 @@ def publish(notifications: Notifications, change: AlarmChange) -> None:
             stale.append(position)
     for position in stale:
         notifications.acknowledge(position, author="raftcluster")
-
-
-def _truncate(text: str, size: int) -> str:
-    """Return as many whole characters of `text` as fit into `size` bytes."""
-    return text.encode()[:size].decode(errors="ignore")

@@ -13,7 +13,8 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.private import internals
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.node.node import CoreNode
 from raftcluster.transport import certificates, tls
@@ -22,7 +23,7 @@ WEB_PEM_BYTES: Final = 1 * MIB
 """Maximum size of the web server's certificate file, and of its key file."""
 
 
-log = get_logger("raftcluster.web")
+log = get_queued_logger("raftcluster.web")
 
 CERTIFICATE: Final = "web/certificate.pem"
 KEY: Final = "web/key.pem"
@@ -38,13 +39,15 @@ class WebCertificate:
         If there is no certificate yet, create a self-signed one for `host` and the node's names, and a key if needed.
         """
         self._node = node
-        self._files = node.directory.path / CERTIFICATE, node.directory.path / KEY
+        self._files = internals(node).directory.path / CERTIFICATE, internals(node).directory.path / KEY
         if not exists(self._files[0]):
             if not exists(self._files[1]):
-                node.directory.write(KEY, certificates.new_key())
-            names = [node.name, node.facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
+                internals(node).directory.write(KEY, certificates.new_key())
+            names = [node.name, internals(node).facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
             key = _read(self._files[1])
-            node.directory.write(CERTIFICATE, certificates.self_signed(key, names, limits.WEB_CERTIFICATE_DAYS))
+            internals(node).directory.write(
+                CERTIFICATE, certificates.self_signed(key, names, limits.WEB_CERTIFICATE_DAYS)
+            )
         self._last_error = ""
         self._loaded: object = None
         self._load()
@@ -63,7 +66,7 @@ class WebCertificate:
             self._last_error = str(error)
 
     def _load(self) -> None:
-        roots = self._node.mesh.roots()
+        roots = internals(self._node).mesh.roots()
         try:
             contents = [_read(each) for each in self._files]
             if (contents, roots) != self._loaded:

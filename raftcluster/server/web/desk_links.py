@@ -1,9 +1,7 @@
 """Help desk links, which are valid on every member and can be listed and withdrawn individually.
 
 A link's token has the form `desk.ID.SECRET`. The configuration key `help-desk/links/ID` stores the holder's name, the
-expiry and a hash of the token. As a result, the audit trail shows who issued or withdrew the link, and a node of
-release 0.2 replicates the key without understanding it. Such a node accepts only tokens that it signed itself; see
-`tokens`.
+expiry and a hash of the token. As a result, the audit trail shows who issued or withdrew the link.
 
 Going back to an earlier state never revives a link. After `config rollback`, the link stays invalid because only the
 first version of a key counts. After a restore or a recovery, the link is invalid because the cluster has a new id,
@@ -25,7 +23,10 @@ from raftcluster.config.history import ACCESS_LINKS
 from raftcluster.config.machine import NAME as CONFIG
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.machines import absence
+from raftcluster.internal.private import internals
+from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.waiting.call_threads import in_thread
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
@@ -42,7 +43,7 @@ time.
 """
 _TOKEN: Final = re.compile(r"desk\.([0-9a-f]{12})\.[0-9a-f]{40}")
 
-log = get_logger("raftcluster.web")
+log = get_queued_logger("raftcluster.web")
 
 
 class DeskLink(NamedTuple):
@@ -75,10 +76,24 @@ def is_link(token: str) -> bool:
     return _TOKEN.fullmatch(token) is not None
 
 
-def holder(node: CoreNode, token: str) -> str | None:
-    """Return the name of a valid link's holder, or None. Reads the node's tables, and may block."""
+async def holder(node: CoreNode, token: str) -> str | None:
+    """Return the name of a valid link's holder, or None.
+
+    Raises:
+        Unavailable: This node has never seen the link, and no quorum confirms that there is none.
+    """
     parts = _TOKEN.fullmatch(token)
-    link = _read(node, PREFIX + parts[1]) if parts else None
+    if parts is None:
+        return None
+    key = PREFIX + parts[1]
+    if not await node.config.ahistory(key, 1):
+        # This wait occupies no thread, so that unknown links cannot hold up the known ones during an outage.
+        await node.aquery(CONFIG, lambda tables, _: None, consistency="linearizable", deadline=absence.CONFIRM_SECONDS)
+    return await in_thread(_local_holder, node, key, token)
+
+
+def _local_holder(node: CoreNode, key: str, token: str) -> str | None:
+    link = _read(node, key)
     if link is None or link.issued <= _revoked_until(node):
         return None
     return link.name if hmac.compare_digest(link.digest.encode(), _digest(token).encode()) else None
@@ -107,12 +122,12 @@ def withdraw_all(node: CoreNode, author: str) -> int:
     If the withdrawal fails for lack of a quorum, this node still refuses the links.
     """
     until = max([int(time.time() * 1000), _revoked_until(node), *(link.issued for link in _valid(node))])
-    node.directory.write(REVOKED, str(until).encode())
+    internals(node).directory.write(REVOKED, str(until).encode())
     _catch_up(node)
     keys = node.config.keys(PREFIX)
     count = len(_valid(node))
     _delete(node, keys, author, "all links of the help desk are withdrawn by web revoke")
-    (node.directory.path / REVOKED).unlink(missing_ok=True)
+    (internals(node).directory.path / REVOKED).unlink(missing_ok=True)
     return count
 
 
@@ -161,7 +176,7 @@ def _public(link: DeskLink) -> dict[str, Value]:
 
 def _revoked_until(node: CoreNode) -> int:
     try:
-        return int((node.directory.path / REVOKED).read_bytes())
+        return int((internals(node).directory.path / REVOKED).read_bytes())
     except FileNotFoundError:
         return 0
 

@@ -19,7 +19,7 @@ from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.extension import Route
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.reading import Reading
-from raftcluster.internal.waiting.call_threads import in_thread
+from raftcluster.internal.private import internals
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web import desk_links, metrics, tokens
@@ -72,7 +72,7 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
             raise Unavailable(f"not {word}: {fault}")
         return f"{word}\n"
 
-    parts = {each.name: each.page_part() for each in node.extensions}
+    parts = {each.name: each.page_part() for each in internals(node).extensions}
     found = {
         **core_files(parts),
         "/live": Route(
@@ -82,7 +82,7 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
         "/metrics": Route(metrics.CONTENT_TYPE, scrape.get, (tokens.PAGE, tokens.METRICS)),
         "/overview": Route("application/json", overview.get, (tokens.PAGE,)),
     }
-    for extension in node.extensions:
+    for extension in internals(node).extensions:
         files = part_files(extension.name, parts[extension.name])
         for path, route in [*files.items(), *extension.routes().items()]:
             if path in found:
@@ -181,16 +181,15 @@ class RouteHandler(RequestHandler):
         token = self._token()
         if token is None:
             certificate = self.request.get_ssl_certificate(binary_form=True)
-            is_member = isinstance(certificate, bytes) and self._node.mesh.is_member(certificate)
+            is_member = isinstance(certificate, bytes) and internals(self._node).mesh.is_member(certificate)
             return Visitor(tokens.PAGE if is_member else None)
         if desk_links.is_link(token):
             try:
-                name = await in_thread(desk_links.holder, self._node, token)
+                name = await desk_links.holder(self._node, token)
             except RaftclusterError as error:  # The error's text must not be made public.
                 raise Unavailable("This server cannot check the link now. Try again in a minute.") from error
             return Visitor() if name is None else Visitor(tokens.DESK, name)
-        scope = tokens.scope_of(token, await self._secret.get(), time.time())
-        return Visitor(scope, tokens.holder(token) if scope == tokens.DESK else "")
+        return Visitor(tokens.scope_of(token, await self._secret.get(), time.time()))
 
     def _refuse(self, status: int, text: str) -> None:
         self.set_status(status)

@@ -14,6 +14,7 @@ from tornado.web import Application
 from raftcluster.errors import AddressInUse
 from raftcluster.internal import limits
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import queue_foreign_loggers
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import LoopThread, repeat
@@ -48,7 +49,9 @@ class WebServer:
 
     def start(self) -> None:
         """Bind and serve. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
-        host = self._node.facts["advertise"][0] if self._listen[0] in ("", "0.0.0.0", "::") else self._listen[0]
+        host = (
+            internals(self._node).facts["advertise"][0] if self._listen[0] in ("", "0.0.0.0", "::") else self._listen[0]
+        )
         with ExitStack() as starting:
             listener = starting.enter_context(open_listener(self._listen))
             self.url = f"https://{sockets.text((host, sockets.bound(listener)[1]))}/"

@@ -1,9 +1,7 @@
 """Tokens for the web server: `SCOPE.EXPIRY.SIGNATURE`, signed with the node's secret.
 
 Tokens are not stored, so they can be issued without a quorum and on a full disk, which is when operators need the page.
-The help desk normally gets a link that all members accept; see `desk_links`. If the link cannot be stored, for lack of
-a quorum or because of a storage error, the help desk gets a signed token instead. Release 0.2 supports only signed
-tokens. The scope of a signed help desk token encodes the holder's name: `desk-HEX`.
+The help desk instead gets a link that the cluster stores and all members accept; see `desk_links`.
 """
 
 from __future__ import annotations
@@ -16,10 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.codec import Value
-from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
+from raftcluster.errors import Incomplete, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.private import internals
 from raftcluster.internal.system.file_status import exists
 from raftcluster.server.web import desk_links
 
@@ -39,9 +37,7 @@ SECRET_BYTES: Final = 32
 PAGE: Final = "page"
 METRICS: Final = "metrics"
 DESK: Final = "desk"
-"""The scope of help desk tokens, which name their holder."""
-
-log = get_logger("raftcluster.web")
+"""The scope of help desk links."""
 
 
 def issue(
@@ -53,22 +49,16 @@ def issue(
     elif type(lifetime) not in (int, float) or not 0 < lifetime <= limits.WEB_CERTIFICATE_DAYS * 86_400:
         raise invalid("lifetime", lifetime, "give more than 0 seconds, and at most 10 years")
     expires = None if lifetime is None else math.ceil(time.time() + lifetime)
-    scope = METRICS if metrics else PAGE
     if desk is not None:
         if not node.has_mail:
-            raise without_mail(node.facts["cluster"], "help desk")
+            raise without_mail(internals(node).facts["cluster"], "help desk")
         if metrics:
             raise invalid("desk", desk, "a token cannot be for both metrics and the help desk: issue two")
         if not (type(desk) is str and desk.strip() and desk.isprintable() and len(desk) <= DESK_NAME_CHARACTERS):
             raise invalid("desk", desk, f"give the holder's name, in 1 to {DESK_NAME_CHARACTERS} characters")
         assert expires is not None, "only a token for metrics is valid forever"
-        name = desk.strip()
-        try:
-            return {**desk_links.issue(node, name, expires, author), "expires": expires}
-        except (Unavailable, OutcomeUnknown, StorageRefusal) as error:
-            log.warning("help desk: %r gives %s a link that only this node accepts: %s", author, name, error)
-        scope = f"{DESK}-{name.encode().hex()}"
-    claim = f"{scope}.{expires or 'never'}"
+        return {**desk_links.issue(node, desk.strip(), expires, author), "expires": expires}
+    claim = f"{METRICS if metrics else PAGE}.{expires or 'never'}"
     return {"token": f"{claim}.{_signature(secret(node), claim)}", "expires": expires}
 
 
@@ -80,34 +70,33 @@ def revoke(node: CoreNode, *, author: str = "") -> dict[str, Value]:
     try:
         return {"links": desk_links.withdraw_all(node, author)}
     except (Unavailable, OutcomeUnknown) as error:
-        log.warning("help desk: this node refuses all links, but the other members may still accept them: %s", error)
-        return {"links": None}
+        raise Incomplete(
+            f"this node's tokens are revoked, but other hosts may still accept the desk's links: {error.message}",
+            subject="help desk",
+            remedy="revoke again when the cluster has a quorum",
+        ) from error
 
 
 def _renew_secret(node: CoreNode) -> None:
-    node.directory.write(SECRET, secrets.token_bytes(SECRET_BYTES))
+    internals(node).directory.write(SECRET, secrets.token_bytes(SECRET_BYTES))
 
 
 def secret(node: CoreNode) -> bytes:
     """Return the node's secret, replacing it if missing or truncated. See `DataDirectory.write` for errors."""
-    file = node.directory.path / SECRET
+    file = internals(node).directory.path / SECRET
     if not exists(file) or file.stat().st_size < SECRET_BYTES:
         _renew_secret(node)
     return file.read_bytes()
 
 
 def scope_of(token: str, secret: bytes, now: float) -> str | None:
-    """Return the token's scope (`PAGE`, `METRICS` or `DESK`), or None if the token is invalid or expired."""
+    """Return the token's scope (`PAGE` or `METRICS`), or None if the token is invalid or expired."""
     claim, _, signature = token.rpartition(".")
     if not token.isascii() or not hmac.compare_digest(signature, _signature(secret, claim)):
         return None
     scope, _, expires = claim.partition(".")
-    return scope.partition("-")[0] if expires == "never" or now < int(expires) else None
-
-
-def holder(token: str) -> str:
-    """Return the holder's name from a valid token whose scope is `DESK`."""
-    return bytes.fromhex(token.partition(".")[0].partition("-")[2]).decode()
+    is_current = expires == "never" or now < int(expires)
+    return scope if is_current and scope in (PAGE, METRICS) else None
 
 
 def _signature(secret: bytes, claim: str) -> str:

@@ -218,7 +218,8 @@ class Host(Machine):
             enter(self._bridge.pid, "net")
 
     def _environment(self) -> dict[str, str]:
-        return {"PATH": os.environ["PATH"], "STORY_HOST": str(self.pid), **CLOCK_SETTINGS}
+        # TMPDIR lets the node keep its data on any file system.
+        return {"PATH": os.environ["PATH"], "TMPDIR": "/var/lib", "STORY_HOST": str(self.pid), **CLOCK_SETTINGS}
 
     # ---- the service
 

@@ -103,9 +103,9 @@ class Traffic:
         return {each for each in items if host.handles_mail or each not in self._bodies}
 
     def envelopes(self, host: Host) -> list[str]:
-        pages = [host.client.quarantine.list()]
+        pages = [host.client.quarantine.list(consistency="local")]
         while pages[-1]["next"]:
-            pages.append(host.client.quarantine.list(pages[-1]["next"]))
+            pages.append(host.client.quarantine.list(pages[-1]["next"], consistency="local"))
         return [message["id"] for page in pages for message in page["messages"]]
 
     def has_file(self, host: Host, message: str) -> bool:

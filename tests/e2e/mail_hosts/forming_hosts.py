@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from raftcluster import NotRunning, Unavailable
+from raftcluster import Unavailable
 from raftcluster.assembly.client import Client
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import COMMAND
@@ -59,7 +59,7 @@ class FormingHosts:
 
         def clusters() -> set[str]:
             assert self._are_alive()
-            with suppress(NotRunning, Unavailable):
+            with suppress(Unavailable):
                 states = [client.status() for client in reversed(clients)]
                 assert len({each["cluster_id"] for each in states}) == 1, f"two clusters in {self.folder}"
                 ids = sorted(each["id"] for each in states)

@@ -104,7 +104,7 @@ class MailSite:
         return self.mailboxes.take()
 
     def held(self) -> list[str]:
-        return [each["id"] for each in self.quarantine.list()["messages"]]
+        return [each["id"] for each in self.quarantine.list(consistency="local")["messages"]]
 
     def release_all(self) -> list[Stored]:
         """Release all held mail to all its recipients, discard it, and return what reaches the mailboxes."""

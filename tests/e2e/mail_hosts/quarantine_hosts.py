@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster.assembly.client import Client
-from raftcluster.errors import NotRunning, Unavailable
+from raftcluster.errors import Unavailable
 from tests.e2e.daemons.postfix import DOMAIN, PORT, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode, settle
@@ -56,7 +56,7 @@ class QuarantineHosts:
 
     def wait(self, number: int) -> None:
         def answers() -> bool:
-            with suppress(NotRunning, Unavailable):
+            with suppress(Unavailable):
                 return bool(self.client(number).status())
             return False
 

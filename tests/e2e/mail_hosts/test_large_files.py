@@ -18,6 +18,7 @@ from threading import Event
 import pytest
 
 from raftcluster.assembly.client import Client
+from raftcluster.mail.files.content import pack
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.mail_hosts.files_hosts import FilesHost, recipients, sharing, table
 from tests.support.helpers import SEED, eventually
@@ -70,7 +71,7 @@ def test_valid_recipients_are_accepted_during_recipient_table_updates(system_log
         with traffic(hosts, users) as codes:
             for number in range(CHANGES):
                 files, started = clients[number % 3], time.monotonic()
-                change = files.put("recipients.table", files.pack("", staff + table(f"new{number}")))
+                change = files.put("recipients.table", pack("", staff + table(f"new{number}")))
                 files.results("recipients.table", change["revision"], wait=60)
                 assert [each.answer(f"new{number}") for each in hosts] == [250] * 3
                 seconds.append(time.monotonic() - started)

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster.errors import NotRunning, OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.mail_hosts.quarantine_hosts import QuarantineHosts, quarantine_hosts
@@ -95,12 +95,11 @@ def test_no_mail_is_lost_or_misdelivered_when_nodes_are_killed(
             def is_released() -> bool:
                 try:
                     site.client(routes[mail][1]).quarantine.release(ids[recipients[mail]], 1, claim=CLAIM_SECONDS)
-                except (NotRunning, Unavailable, OutcomeUnknown):
+                except (Unavailable, OutcomeUnknown):  # That includes `Claimed`.
                     return False
                 except Rejected as error:
-                    if error.code not in ("quarantine-claimed", "quarantine-delivered"):
+                    if error.code != "quarantine-delivered":
                         raise
-                    return error.code == "quarantine-delivered"
                 return True
 
             eventually(is_released, SECONDS, f"mail {mail} is released")

@@ -88,7 +88,7 @@ def test_duplicate_keys_are_accepted_unless_their_values_conflict(host: Host) ->
 
 
 def test_pcre_patterns_match_non_ascii_bytes(host: Host) -> None:
-    host.write({"a.pcre": "/^Subject: \ufffd/ DISCARD\n/^Subject:.*[\\xC0-\\xFF]{4}/ REJECT\n".encode()})
+    host.write({"a.pcre": b"/^Subject: \\xEF\\xBF\\xBD/ DISCARD\n/^Subject:.*[\\xC0-\\xFF]{4}/ REJECT\n"})
     assert host.look_up("pcre:a.pcre", "Subject: \ufffd".encode()) == b"DISCARD"
     assert host.look_up("pcre:a.pcre", "Subject: Привет".encode("cp1251")) == b"REJECT"
     assert host.look_up("pcre:a.pcre", "Subject: Grüße".encode()) == b""

@@ -20,7 +20,7 @@ from raftcluster.hosts.discovery.survey import reach
 from tests.support.helpers import free_ports
 
 INVENTORY = """
-from raftcluster.discovery.candidate import Found, Sighting
+from raftcluster.hosts.discovery.candidate import Found, Sighting
 from raftcluster.errors import Unavailable
 
 class Inventory:

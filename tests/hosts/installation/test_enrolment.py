@@ -112,7 +112,7 @@ def test_installer_enables_local_greylisting_fallback_for_two_voter_clusters(
     for each in works[voters:]:
         each.is_observer = True
     where = {name: Candidate(name, ("192.0.2.2",), name) for name in names}
-    enrol(Rollout(ARTEFACT, "", lambda host, text: None), works, where, None, NewCluster("mail", False, mail))
+    enrol(Rollout(ARTEFACT, "", lambda host, text: None), works, where, None, NewCluster("mail", mail))
     assert any("on_unavailable=local" in words for words in founder.asked) is is_set
 
 
@@ -138,6 +138,6 @@ def test_invitation_admits_the_addresses_at_which_a_member_finds_the_host(
     works = [first, work("mx3", "", mx3="127.0.1.1")]
     where = {"mx1": Candidate("mx1", ("192.0.2.1",), "mx1"), "mx3": Candidate("mx3", (discovered,), "mx3")}
     rollout = Rollout(ARTEFACT, "", lambda host, text: None)
-    enrol(rollout, works, where, None if is_founder else member.command, NewCluster("mail", False, mail=False))
+    enrol(rollout, works, where, None if is_founder else member.command, NewCluster("mail", mail=False))
     (words,) = member.asked
     assert [address for option, address in pairwise(words) if option == "--address"] == invited

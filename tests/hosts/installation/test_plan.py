@@ -18,13 +18,11 @@ from raftcluster.errors import MissingPrivilege, PushFailed, Refusal
 from raftcluster.hosts.installation.artefact import Artefact, Wheel, seal
 from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work, failed, plan
-from raftcluster.hosts.installation.scripts import READINESS
 from raftcluster.hosts.installation.target import InstalledState, TargetHost, packed
 from raftcluster.hosts.installation.upgrade import unready
 from raftcluster.hosts.remote.passwords import Askpass, Sudo
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
 from tests.hosts.installation.samples import ARTEFACT, FACTS
-from tests.support.checkout import ROOT
 
 PLACE = HostPaths()
 RUNNING = f"/opt/raftcluster/releases/{ARTEFACT.id}/venv/bin/python"
@@ -240,10 +238,6 @@ def test_pre_install_check_rejects_a_host_with_missing_tools() -> None:
 def test_non_json_output_raises_an_error_that_names_the_host() -> None:
     with pytest.raises(PushFailed, match="mx1: raftcluster printed no JSON"):
         target(Recorded(), root=True).command("status")
-
-
-def test_readiness_module_path_points_to_an_existing_file() -> None:
-    assert (ROOT / READINESS).is_file()
 
 
 def test_failed_first_installation_is_rolled_back() -> None:

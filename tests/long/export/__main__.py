@@ -67,7 +67,7 @@ class Run:
                 False,
                 False,
             )
-            self.log.decided(mail, VERDICT, "policy")
+            self.log._decided(mail, VERDICT, "policy")
             if number % AHEAD == AHEAD - 1:
                 assert self.log.flush(60)
         assert self.log.flush(60)
@@ -132,7 +132,7 @@ class Run:
         return bool(told) and found == list(range(first - 1, last + 1)) and first > events + 1
 
     def close(self) -> None:
-        self.log.close()
+        self.log._close()
         self.receiver.stop()
 
 

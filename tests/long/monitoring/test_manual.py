@@ -82,8 +82,6 @@ def test_pages_do_not_scroll_horizontally_on_a_phone(page: Page, address: str, s
     names = sorted({str(file.relative_to(site)) for file in site.rglob("*.html")} - {"404.html"})
     widths = {}
     for name in names:
-        if 'http-equiv="refresh"' in (site / name).read_text():
-            continue  # The browser would leave a redirect while it is being measured.
         page.goto(address + name)
         widths[name] = page.evaluate("document.documentElement.scrollWidth")
     assert "index.html" in widths

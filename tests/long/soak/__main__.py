@@ -233,7 +233,7 @@ def warm(cluster: ServedCluster, ring_results: int) -> None:
 def soak(directory: Path, seconds: float, per_second: float, file: Path | None) -> bool:
     """Run one soak test, print its report, and return True if it has passed."""
     node_limits = NodeLimits.for_run(seconds, per_second)
-    with ServedCluster(directory, NODES, partial(Forgetful, node_limits), lab=True) as cluster:
+    with ServedCluster(directory, NODES, partial(Forgetful, node_limits)) as cluster:
         while len(cluster.nodes) < NODES:
             cluster.grow()
         retried(lambda: cluster.nodes[0].client.greylist.configure(greylist_settings(seconds)), "the settings")

@@ -30,6 +30,7 @@ TESTS = {
     "cryptography": "transport/test_certificates",
     "google-re2": "mail/greylist/test_lists",
     "publicsuffixlist": "mail/greylist/test_names",
+    "webencodings": "internal/test_text_files",
     "lmdb": "storage/test_tables storage/test_local storage/test_install internal/test_forks",
     "msgpack": "library/test_codec_malformed_input transport/test_frames",
 }

@@ -59,7 +59,7 @@ def service(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer, lmtp: in
 
 @pytest.fixture
 def web(service: Service) -> WebClient:
-    return WebClient(service.node.directory.path)
+    return WebClient(service.node._directory.path)
 
 
 def check(node: raftcluster.Node, sender: str, recipient: str, client: str = "192.0.2.1") -> str:
@@ -78,7 +78,7 @@ def search_all(web: WebClient, kind: str, address: str) -> list[Any]:
 
 
 def test_desk_token_authorizes_only_desk_routes(service: Service, web: WebClient) -> None:
-    command = ["-C", str(service.node.directory.path), "web", "token", "--desk", "ann.lee@example.org"]
+    command = ["-C", str(service.node._directory.path), "web", "token", "--desk", "ann.lee@example.org"]
     token = CliRunner().invoke(main, command).stdout.strip().split("#token=")[1]
     assert "ann.lee@example.org" in web.get("/desk/session", token, "POST", "{}")[1]
     assert {web.get(path, token)[0] for path in ("/overview", "/metrics", "/report/1d", "/report/7d")} == {403}
@@ -94,7 +94,7 @@ def test_desk_token_authorizes_only_desk_routes(service: Service, web: WebClient
 
 def test_help_desk_rejects_requests_without_a_bearer_token(service: Service, web: WebClient) -> None:
     token = web.control.web_token(desk="ann")["token"]
-    [folder] = (service.node.directory.path / "certificates").glob("[0-9]*")
+    [folder] = (service.node._directory.path / "certificates").glob("[0-9]*")
     web.context.load_cert_chain(folder / "node.pem", folder / "node.key")
     headers = {"Origin": "https://other.example", "Cookie": f"token={token}", "Authorization": "Basic YTpi"}
     for method, status in (("POST", 403), ("OPTIONS", 405)):
@@ -147,7 +147,7 @@ def test_search_omits_mail_that_was_never_deferred(service: Service, web: WebCli
     check(service.node, "pool@example.net", "hal@example.org")
     now, triplet = int(time.time() * 1000), Triplet(b"198.51.100.0/24", b"pool@example.net", b"hal@example.org").pack()
     record = Record(now - 9000, now - 9000, now + 3_600_000, True, ((b"mx1", 0, 1),), triplet)
-    service.node.greylist.records.put([[key_of(triplet), 0, record.pack()]])
+    service.node.greylist.records._internals.put([[key_of(triplet), 0, record.pack()]])
     assert [row["network"] for row in search_all(web, "waiting", "hal@")] == ["192.0.2.0/24"]
 
 
@@ -255,7 +255,7 @@ def test_only_an_administrator_can_release_malware(web: WebClient, smtp: SmtpSer
     before = len(smtp.sessions)
     assert web.desk("release", id=row["id"], number=1).startswith("422 A filter marked this mail as malware")
     assert len(smtp.sessions) == before
-    web.control.quarantine.release(row["id"], 1)
+    web.control.quarantine.release(row["id"], 1, malware=True)
     assert b"RCPT TO:<max@example.org>" in smtp.taken[-1].commands
 
 
@@ -297,8 +297,10 @@ def test_slow_search_does_not_block_greylist_checks(
     service: Service, web: WebClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     records, go, reads = service.node.greylist.records, threading.Event(), []
-    page = records.page
-    monkeypatch.setattr(records, "page", lambda **named: (reads.append(named), go.wait(60), page(**named))[-1])
+    page = records._internals.page
+    monkeypatch.setattr(
+        records._internals, "page", lambda **named: (reads.append(named), go.wait(60), page(**named))[-1]
+    )
     monkeypatch.setattr(desk, "DESK_REQUESTS", 2)
     with ThreadPoolExecutor() as pool:
         searches = [pool.submit(web.desk, "waiting", address="abc") for _ in range(3)]

@@ -12,7 +12,8 @@ from click.testing import CliRunner, Result
 import raftcluster
 from raftcluster import Service
 from raftcluster.cli.main import main
-from raftcluster.server.web import desk_links
+from raftcluster.internal.machines import absence
+from raftcluster.server.web import desk_links, tokens
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.web_client import WebClient
@@ -147,19 +148,40 @@ def test_login_link_changes_affect_only_the_local_node_without_a_quorum(
         patch.setattr(desk_links, "LINK_CHANGE_SECONDS", 0.2)
         revoked = command(first, "revoke")
         issued = command(first, "token", "--desk", "Hal")
-    assert revoked.exit_code == 0
-    assert "the other hosts still accept" in revoked.stderr
+    assert revoked.exit_code == 12
+    assert "other hosts may still accept" in revoked.stderr
     assert session_status(pair.webs[0], shared) == 401
-    assert "only this node accepts the link" in issued.stderr
+    assert issued.exit_code == 5
+    assert "#token=" not in issued.stdout
+    assert "#token=" in command(first, "token").stdout, "the status page is needed most in an outage"
 
     pair.restart(1)
-    own = issued.stdout.strip().split("#token=")[1]
-    assert pair.answers(own) == [200, 401]
-    assert pair.answers(own.replace(b"Hal".hex(), b"Ida".hex(), 1)) == [401, 401]
     assert pair.answers(shared) == [401, 200]
-    command(first, "revoke")
-    assert pair.answers(own) == [401, 401]
+    assert command(first, "revoke").exit_code == 0
     assert pair.answers(shared) == [401, 401]
+
+
+def test_link_is_unknown_only_if_a_quorum_confirms_it(pair: WebPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    control = pair.webs[0].control
+    unknown = f"desk.{'0' * 12}.{'0' * 40}"
+    withdrawn = control.web_token(desk="Ida")
+    control.withdraw_desk_link(withdrawn["id"])
+    valid = control.web_token(desk="Ida")["token"]
+    assert session_status(pair.webs[1], valid) == 200, "a node that is behind catches up"
+    assert pair.answers(unknown) == [401, 401]
+
+    pair.stop(1)
+    eventually(lambda: pair.services[0].node.status()["leader"] is None)
+    monkeypatch.setattr(absence, "CONFIRM_SECONDS", 0.1)
+    statuses = [session_status(pair.webs[0], token) for token in (valid, withdrawn["token"], unknown)]
+    pair.restart(1)
+    assert statuses == [200, 401, 503]
+
+
+def test_desk_link_that_one_node_has_signed_is_refused(pair: WebPair) -> None:
+    claim = f"desk-{b'Hal'.hex()}.{2**40}"
+    signature = tokens._signature(tokens.secret(pair.services[0].node), claim)
+    assert session_status(pair.webs[0], f"{claim}.{signature}") == 401
 
 
 def test_restoring_a_backup_invalidates_login_links(pair: WebPair, tmp_path: Path) -> None:

@@ -141,16 +141,6 @@ def test_reusing_a_search_cursor_loses_no_rows(hosts: TwoHosts, monkeypatch: pyt
     assert hosts.from_logs("lost@", cursor) == rows  # The node has dropped the search at its end.
 
 
-def test_search_finds_mail_even_if_a_peer_response_is_incomplete(
-    hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    hosts.defer("released@nine.example", "al@example.org")
-    to_step = recent._to_step
-    monkeypatch.setattr(recent, "_to_step", lambda answer: to_step({"keys": answer["keys"], "next": answer["next"]}))
-    assert [row["outcome"] for row in hosts.from_logs("released@")] == ["Waiting"]
-    assert hosts.parts("released@")[-1]["without_log"] == [hosts.far.name]
-
-
 def test_search_shows_only_mail_deferred_by_greylisting(hosts: TwoHosts) -> None:
     hosts.far.maillog.write("virus", "Rejected", client="192.0.2.1", sender="a@secret.example", recipient="al@b.org")
     verdict = hosts.far.greylist.check(
@@ -201,7 +191,7 @@ def test_host_that_times_out_is_queried_again(hosts: TwoHosts, monkeypatch: pyte
     assert len(hosts.from_logs("late@", part["next"])) == 1
 
 
-def test_search_cursor_from_an_older_release_is_accepted(hosts: TwoHosts) -> None:
+def test_cursor_of_another_length_starts_a_new_search(hosts: TwoHosts) -> None:
     hosts.defer("balanced@ten.example", "al@example.org")
     start = bytes(15).hex()
     for cursor in (start, start + codec.pack([1, {"mx": [1, 0]}]).hex(), "80" * 16):

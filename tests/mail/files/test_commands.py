@@ -88,7 +88,7 @@ def test_put_writes_the_file_on_every_host(site: SharingNodes) -> None:
     assert "r.table was not written on mx2" in failed.stderr
     assert site.indexes() == [ANN + BEN, ANN + BEN, BEN]
     assert "r.table cannot be written" in site.out("files", "list")
-    assert "r.table cannot be written" in site.cluster[2].config.troubles()["config"]
+    assert "r.table cannot be written" in site.cluster[2].config._alarms()["config"]
     eventually(lambda: "r.table cannot be written" in site.out("config", "applied"))
     obstacle.unlink()
 
@@ -151,7 +151,7 @@ def test_adding_a_suspicious_line_requires_force(site: SharingNodes) -> None:
     assert "warning: r.table, line 3" in later.stderr
     assert site.indexes() == [ANN + BEN + wildcard]
 
-    raw = zlib.compress(b"/caf\xe9/ REJECT\n")
+    raw = zlib.compress("/caf\ufeffé/ REJECT\n".encode())
     with pytest.raises(Rejected, match="line 1"):
         site.cluster[0].files.put("h.regexp", raw)
     site.cluster[0].files.put("h.regexp", raw, force=True)
@@ -220,6 +220,9 @@ def test_rollback_also_reverts_host_specific_files(site: SharingNodes) -> None:
     site.out("files", "put", "other.txt", "-", given=BEN)
     site.out("config", "set", "mail/limit", "5", "--node", "mx1")
     assert rows("--limit", "2") == [("other.txt", None, True), ("r.table", "mx1", True)]
+    count = len(rows())
+    assert "there are older changes" in site.run("files", "log", "--limit", str(count - 1)).stderr
+    assert not site.run("files", "log", "--limit", str(count)).stderr
 
     changes = json.loads(site.out("files", "rollback", first, "r.table", "--json"))
     assert sorted(map(results, changes)) == [["written"], ["written", "written"]]
@@ -314,7 +317,7 @@ def test_host_is_unhealthy_when_folder_access_hangs(site: SharingNodes, monkeypa
         site.cluster[0].files.put("r.txt", ANN)
         eventually(lambda: f"a write to {site.folder / 'mx0'} has not finished" in health().summary)
         assert health().level == "warning"
-        assert site.cluster[0].config.troubles() == {}
+        assert site.cluster[0].config._alarms() == {}
     finally:
         thawed.set()
     eventually(lambda: "files-late" not in site.cluster[0].status()["alarms"])

@@ -77,10 +77,10 @@ def test_duplicate_key_is_rejected_only_if_its_values_differ() -> None:
 
 
 @pytest.mark.parametrize("name", ["a.pcre", "a.regexp"])
-@pytest.mark.parametrize(("raw", "escaped"), [(b"\xc0", r"\xC0"), (b"\xef\xbb\xbf", r"\xEF\xBB\xBF"), (b"\r", r"\x0D")])
-def test_pattern_is_rejected_if_charset_conversion_would_change_it(name: str, raw: bytes, escaped: str) -> None:
+@pytest.mark.parametrize(("raw", "escaped"), [(b"\xef\xbb\xbf", r"\xEF\xBB\xBF"), (b"\r", r"\x0D")])
+def test_pattern_is_rejected_if_storing_would_change_it(name: str, raw: bytes, escaped: str) -> None:
     with pytest.raises(Rejected, match="line 2") as refusal:
-        prepare(name, b"# f\xfcr alle\r\n/a" + raw + b"/ REJECT\r\n")
+        prepare(name, b"# for all\r\n/a" + raw + b"/ REJECT\r\n")
     assert f"write {escaped}" in str(refusal.value)
 
 
@@ -91,17 +91,13 @@ def test_utf8_and_utf16_patterns_are_accepted(encoding: str, line_end: str) -> N
     assert prepare("a.pcre", text.replace("\n", line_end).encode(encoding)) == text
 
 
-def test_unicode_replacement_character_is_accepted_only_in_pcre_tables() -> None:
-    text = "# \ufffd\n/a\ufffd\\\ufffd/ REJECT \ufffd\n"
-    assert prepare("a.pcre", text.encode()) == "# ?\n/a\\xEF\\xBF\\xBD\\xEF\\xBF\\xBD/ REJECT ?\n"
-    for name in ("a.regexp", "a.table"):
-        with pytest.raises(Rejected, match=r"line 2: it has U\+FFFD"):
-            prepare(name, text.encode())
-    with pytest.raises(Rejected, match="line 1"):
-        prepare("a.pcre", b"/\x81/ REJECT\n", force=True)
+@pytest.mark.parametrize("name", ["a.pcre", "a.regexp", "a.table", "a.txt"])
+def test_replacement_character_is_rejected_because_hosts_would_not_write_it(name: str) -> None:
+    with pytest.raises(Rejected, match=r"line 2: it has U\+FFFD.*write \\xEF\\xBF\\xBD"):
+        prepare(name, "# note\n/a\ufffd/ REJECT\n".encode(), force=True)
 
 
 def test_file_size_limit_is_measured_in_utf8_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FILE_BYTES", 10)
     with pytest.raises(Rejected, match="has 17 bytes as UTF-8"):
-        prepare("a.txt", b"\xe4" * 8)
+        prepare("a.txt", ("ä" * 8).encode("utf-16"))

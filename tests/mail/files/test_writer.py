@@ -15,7 +15,7 @@ from raftcluster import Rejected
 from raftcluster.codec import Value
 from raftcluster.mail.files import content
 from raftcluster.mail.files import limits as files_limits
-from raftcluster.mail.files.content import clean, pack
+from raftcluster.mail.files.content import pack, unpack
 from raftcluster.mail.files.writer import FilesNotWritten, Writer
 from tests.support.helpers import SEED
 
@@ -49,17 +49,17 @@ def inodes(folder: Path) -> dict[str, int]:
         TABLE.rstrip().encode(),
         codecs.BOM_UTF8 + TABLE.encode(),
         TABLE.replace("\n", "\r\n").encode("utf-16"),
-        TABLE.encode("utf-16-be"),
+        codecs.BOM_UTF16_BE + TABLE.encode("utf-16-be"),
         TABLE.encode("cp1252"),
     ],
 )
-def test_file_encoding_and_line_endings_are_normalized(saved: bytes) -> None:
-    assert clean("a.table", saved) == TABLE
+def test_stored_value_is_served_as_utf8_with_line_feeds(saved: bytes) -> None:
+    assert unpack("a.table", zlib.compress(saved)) == TABLE
 
 
 def test_binary_and_oversized_files_are_rejected() -> None:
-    with pytest.raises(Rejected, match="is not a text file"):
-        clean("a.table", bytes(12) + b"\x61\x15\x06\0" + bytes(500))
+    with pytest.raises(Rejected, match="line 1: it is not UTF-8 text"):
+        unpack("a.table", zlib.compress(bytes(12) + b"\x61\x15\x06\0" + bytes(500)))
     with pytest.raises(Rejected, match="when compressed"):
         pack("a.table", Random(SEED).randbytes(content.FILE_PACKED_BYTES).hex())
 

@@ -18,15 +18,19 @@ from raftcluster.errors import (
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import ANSWERED, HEAD, Mail
-from raftcluster.mail.greylist.machine.features import FEATURES
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_totals
-from raftcluster.mail.greylist.machine.settings import ANY_DELAY, SHORT_DELAY, Settings, SettingsRevision
+from raftcluster.mail.greylist.machine.settings import (
+    SHORT_DELAY,
+    Settings,
+    SettingsRevision,
+    waits_of,
+)
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.stages import verdicts
 from raftcluster.mail.greylist.verdict import Verdict
 from tests.support.local_host import LocalHost
 
-DELAY, WINDOW, LIFE = Settings().waits()
+DELAY, WINDOW, LIFE = waits_of(Settings())
 MAIL_FIELDS = ("192.0.2.7", None, "a@example.net", "b@example.org", None, False, False)
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 
@@ -268,7 +272,7 @@ def test_check_uses_settings_changed_by_another_node(host: LocalHost, how: str) 
     proposals = host.proposals
     ask(here, how, **{**MAIL, "client": "192.0.2.8"})
     assert host.proposals == proposals + 1, "the new ones are known now"
-    assert here.known_settings.delay == 300
+    assert here._known_settings.delay == 300
 
 
 def test_repeated_check_is_idempotent_across_a_settings_change(host: LocalHost) -> None:
@@ -286,7 +290,7 @@ def test_repeated_check_is_idempotent_across_a_settings_change(host: LocalHost) 
 
 
 def test_settings_can_be_read_and_changed(greylist: Greylist) -> None:
-    assert greylist.settings() == greylist.known_settings == Settings()
+    assert greylist.settings() == greylist._known_settings == Settings()
     assert greylist.settings_revision() == 0
     assert greylist.configure({"delay": 240}, author="me", reason="slow", expect_revision=0) == 1
     assert greylist.settings(consistency="linearizable") == Settings(delay=240)
@@ -297,36 +301,17 @@ def test_settings_can_be_read_and_changed(greylist: Greylist) -> None:
         greylist.configure({})
 
 
-def test_setting_a_short_delay_enables_the_any_delay_feature(host: LocalHost, caplog: pytest.LogCaptureFixture) -> None:
-    requested: list[str] = []
-    greylist = Greylist(host, enable_feature=requested.append)
+def test_short_delay_can_be_set_at_any_time_with_a_warning(host: LocalHost, caplog: pytest.LogCaptureFixture) -> None:
+    greylist = Greylist(host)
     greylist.configure({"delay": 5})
     assert greylist.settings().warnings() == [SHORT_DELAY] == caplog.messages
     greylist.configure({"delay": None, "lab": False})
-    assert requested == [ANY_DELAY]
-    requested.clear()
     greylist.check(**MAIL)
     for changes in ({"delay": 0}, {"delay": 5, "window": 4}):
         with pytest.raises(Rejected, match=r"delay (of 0|takes)|window of 4"):
             greylist.configure(changes)
-    assert not requested, "an invalid change waits for no feature"
     greylist.configure({"delay": 5})
-    assert requested == [ANY_DELAY]
     assert greylist.settings().delay == 5
-
-
-def test_changing_a_setting_enables_the_feature_flag_it_requires(
-    host: LocalHost, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(FEATURES.feature_of, "greylist setting training", "raftcluster.greylist-training")
-    requested: list[str] = []
-    greylist = Greylist(host, enable_feature=requested.append)
-    with pytest.raises(Rejected, match="true or false"):
-        greylist.configure({"training": 1})
-    assert not requested, "an invalid change waits for no feature"
-    greylist.configure({"training": True, "delay": 100})
-    assert requested == ["raftcluster.greylist-training"]
-    assert greylist.settings().training
 
 
 def test_privacy_mode_does_not_replicate_addresses(host: LocalHost, greylist: Greylist) -> None:

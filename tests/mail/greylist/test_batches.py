@@ -4,7 +4,6 @@ import asyncio
 import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -17,11 +16,12 @@ from raftcluster.mail.greylist.dns.nameservers import Nameservers
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.local.decisions import GROUP
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import closing_part
 
-DELAY = Settings().waits().delay
+DELAY = waits_of(Settings()).delay
 Check = Callable[[Greylist, Any], list[Verdict]]
 
 
@@ -154,7 +154,7 @@ def test_batch_error_identifies_the_invalid_mail_when_dns_is_enabled(host: Batch
         with pytest.raises(Rejected, match=r"^mails\[0\]: "):
             greylist.check_many([bad])
     finally:
-        greylist.close()
+        greylist._close()
 
 
 def test_passing_a_single_mail_instead_of_a_list_is_an_error(greylist: Greylist, check: Check) -> None:
@@ -196,7 +196,7 @@ def test_delay_does_not_restart_when_an_outage_ends(host: BatchHost) -> None:
         host.failure = None
         assert reasons(greylist.check_many([mail("b"), mail("a")], deadline=60)) == ["new", "waited"]
     finally:
-        greylist.close()
+        greylist._close()
 
 
 def test_every_mail_gets_a_verdict_when_the_node_hangs(
@@ -257,7 +257,7 @@ def test_system_exit_in_a_synchronous_callback_reaches_the_caller(greylist: Grey
 
 def test_large_batch_completes_when_replication_is_disabled(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.local.decisions.WAITING_MAX", 1)
-    with closing(Greylist(host, MemoryRows())) as greylist:
+    with closing_part(Greylist(host, MemoryRows())) as greylist:
         greylist.configure({"replicate": False})
         verdicts = greylist.check_many([mail(f"s{number}x") for number in range(3 * GROUP)], deadline=60)
     assert set(reasons(verdicts)) == {"new"}

@@ -23,11 +23,11 @@ from raftcluster.mail.greylist.machine.clients import (
 )
 from raftcluster.mail.greylist.machine.expiry import EXPIRY
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.stages import allowed_clients
 from tests.support.local_host import LocalHost
 
-DELAY, _, LIFE = Settings().waits()
+DELAY, _, LIFE = waits_of(Settings())
 HOUR = 3_600_000
 NETWORK = b"192.0.2.0/24"
 

@@ -37,7 +37,7 @@ def test_record_deletion_waits_for_the_slowest_member(tmp_path, monkeypatch, at_
         reached_by_slow = [0]
         is_over = threading.Event()
         probes = []
-        probe = asked.mesh.probe
+        probe = asked._mesh.probe
 
         def counted_probe(since):
             probes.append(since)
@@ -49,7 +49,7 @@ def test_record_deletion_waits_for_the_slowest_member(tmp_path, monkeypatch, at_
             eventually(lambda: len(probes) >= enough or is_over.is_set())
             reached_by_slow.append(index)
 
-        monkeypatch.setattr(asked.mesh, "probe", counted_probe)
+        monkeypatch.setattr(asked._mesh, "probe", counted_probe)
         slow.on_apply("greylist", apply_slowly)
         steps = []
         try:
@@ -83,7 +83,7 @@ def test_deadline_is_not_reset_between_deletion_steps(tmp_path):
         node = cluster.nodes[cluster.leader()]
         node.greylist.check_many(MAILS[:50])
         deadlines = []
-        records = records_api.Records(node, node.members.enable_feature, wait_for_peers=deadlines.append)
+        records = records_api.Records(node, wait_for_peers=deadlines.append)
         assert records.forget(recipient="b@example.org", deadline=100)["forgotten"] == 50
         assert 100 > deadlines[0] > deadlines[-1]
 

@@ -107,7 +107,7 @@ def test_arbiter_does_not_index_allowlists_at_startup(tmp_path: Path) -> None:
         cluster[0].greylist.lists.load(firms(tmp_path, "first"))
         cluster.stop(0)
         arbiter = cluster.start(0, arbiter=True)
-        assert arbiter.greylist.lists.due
+        assert arbiter.greylist._indexer.due
         assert reason(arbiter, "mail1.first7.com", deadline=PATIENCE_SECONDS) == "allowed"
 
 

@@ -86,7 +86,9 @@ def file(tmp_path: Path) -> Path:
 
 def allowed(lists: GreylistLists) -> str:
     """Return the first letters of the allowed domains among a.example to d.example."""
-    rulings = {letter: lists.rule("192.0.2.7", f"mx.{letter}.example", b"", b"r@d", False) for letter in "abcd"}
+    rulings = {
+        letter: lists._indexer.ruling("192.0.2.7", f"mx.{letter}.example", b"", b"r@d", False) for letter in "abcd"
+    }
     return "".join(letter for letter, ruling in rulings.items() if ruling and ruling.rule == "allowed")
 
 
@@ -233,10 +235,10 @@ def test_interrupted_import_changes_nothing_and_is_cleaned_up(
 
 
 def test_second_concurrent_import_is_rejected(lists: GreylistLists, file: Path) -> None:
-    lists.put_part(32 * "a", 0, ["allow", "client", ["*"], [""]])
+    lists._internals.put_part(32 * "a", 0, ["allow", "client", ["*"], [""]])
     lists.load(file)
     with pytest.raises(Rejected, match="changed meanwhile"):
-        lists.put_file(file.name, "", 32 * "a", [["added", [["allow", "client", "*", ""]], 1]])
+        lists._internals.put_file(file.name, "", 32 * "a", [["added", [["allow", "client", "*", ""]], 1]])
     assert allowed(lists) == "ab"
 
 
@@ -250,9 +252,11 @@ def test_total_number_of_imported_entries_is_limited(
 
 
 def test_malformed_patterns_from_a_faulty_member_match_nothing(lists: GreylistLists) -> None:
-    lists.put_part(32 * "a", 0, ["allow", "client", ["", "1.2.3.4/99", "1.2.3.4/-1", ":/x", "x/8", "\0:/8"], 6 * [""]])
-    lists.put_part(32 * "a", 1, ["allow", "client-name", ["", "/(/", "a.example"], 3 * [""]])
-    lists.put_file("f", "", 32 * "a", [["added", [4 * [""]], 7]])
+    lists._internals.put_part(
+        32 * "a", 0, ["allow", "client", ["", "1.2.3.4/99", "1.2.3.4/-1", ":/x", "x/8", "\0:/8"], 6 * [""]]
+    )
+    lists._internals.put_part(32 * "a", 1, ["allow", "client-name", ["", "/(/", "a.example"], 3 * [""]])
+    lists._internals.put_file("f", "", 32 * "a", [["added", [4 * [""]], 7]])
     assert allowed(lists) == "a"
 
 
@@ -262,9 +266,9 @@ def test_extended_patterns_require_their_feature_flag() -> None:
     host = LocalHost([machine])
     with pytest.raises(Rejected, match="has an empty label"):
         GreylistLists(host).add("opt-out", "recipient", "postmaster@")
-    lists = GreylistLists(host, lambda name: cluster.put("facts", b"enabled", codec.pack([name])))
+    lists = GreylistLists(host)
     lists.add("allow", "sender-domain", "bücher.example")
-    assert not machine.gate.is_enabled(FEATURE)
+    cluster.put("facts", b"enabled", codec.pack([FEATURE]))
     assert lists.add("opt-out", "recipient", "postmaster@") == 2
 
 

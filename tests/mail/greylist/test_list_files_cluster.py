@@ -18,9 +18,9 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def test_list_file_changes_reach_other_nodes(tmp_path: Path) -> None:
-    def run(*arguments: str) -> str:
+    def run(*arguments: str, exit_code: int = 0) -> str:
         result = CliRunner().invoke(main, [*lists, *arguments])
-        assert result.exit_code == 0, result.output
+        assert result.exit_code == exit_code, result.output
         return result.stdout
 
     def passes(name: str) -> bool:
@@ -34,7 +34,7 @@ def test_list_file_changes_reach_other_nodes(tmp_path: Path) -> None:
         server = ControlServer(cluster.nodes[0], tmp_path / "control.sock", dict)
         server.start()
         try:
-            report = run("import", str(file))
+            report = run("import", str(file), exit_code=12)
             assert "12001 added" in report
             assert "line 1: spam.example REJECT" in report
             eventually(lambda: passes("mx7.example"), SECONDS, "the import")

@@ -62,7 +62,7 @@ class RestartingNode:
         )
 
     def restart_alone(self, downtime: int) -> None:
-        self.greylist.close()
+        self.greylist._close()
         self.host.failure = Unavailable("no quorum")
         self.wait(downtime)
         self._start()
@@ -109,7 +109,7 @@ def restarting_node(**changes: Any) -> Iterator[RestartingNode]:
             node.greylist.configure({"delay": DELAY, "on_unavailable": "local", "auto_allow": 0, **changes})
             yield node
         finally:
-            node.greylist.close()
+            node.greylist._close()
 
 
 def stories(**arguments: tuple[Any, ...]) -> st.SearchStrategy[list[tuple[str, Any]]]:

@@ -16,12 +16,12 @@ from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.local import decisions as local_decisions
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_record
 from raftcluster.mail.greylist.machine.record import Record
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.verdict import Verdict
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import LocalHost, MemoryRows
 
-DELAY, WINDOW, LIFE = Settings().waits()
+DELAY, WINDOW, LIFE = waits_of(Settings())
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 KEY = bytes.fromhex("60f8c2d327e0326b92d55b72882a61d2")
 NO_QUORUM = Unavailable("no quorum")
@@ -55,7 +55,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     monkeypatch.setattr(local_decisions, "RETRY_SECONDS", 0.01)
     made = Node()
     yield made
-    made.greylist.close()
+    made.greylist._close()
 
 
 def summary(verdict: Verdict) -> tuple[str, str, bool]:
@@ -176,7 +176,7 @@ def test_merge_does_not_restore_expired_records(node: Node) -> None:
 def test_records_created_without_a_quorum_are_replicated_after_a_restart(node: Node) -> None:
     node.host.failure = NO_QUORUM
     node.check()
-    node.greylist.close()
+    node.greylist._close()
     assert node.rows.keys(b"greylist/") == [b"greylist/" + KEY]
     node.greylist = Greylist(node.host, node.rows)
     assert node.greylist.stats()["alone"] == 1
@@ -287,7 +287,7 @@ def test_local_record_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPat
 def test_mail_is_deferred_if_both_cluster_and_local_store_are_unavailable(node: Node) -> None:
     node.host.failure = NO_QUORUM
     assert summary(Greylist(node.host).check(**MAIL)) == ("defer", "unavailable", True)
-    node.greylist.close()
+    node.greylist._close()
     assert summary(node.check()) == ("defer", "unavailable", True)
 
 
@@ -371,7 +371,7 @@ def test_corrupt_local_record_is_dropped_without_affecting_others(node: Node, ca
     node.host.failure = NO_QUORUM
     for number in range(3):
         node.check(sender=f"s{number}x@example.net")
-    node.greylist.close()  # Ensures that no running merge has read the intact rows.
+    node.greylist._close()  # Ensures that no running merge has read the intact rows.
     cut, odd, _ = keys = node.rows.keys(b"greylist/")
     node.rows.rows[cut] = node.rows.rows[cut][:20]
     node.rows.rows[odd] = node.rows.rows[odd][:-3] + b"xxx"

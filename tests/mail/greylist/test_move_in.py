@@ -19,8 +19,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster import Rejected, move_in
+from raftcluster.errors import Incomplete, Refusal
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import to_text
+from raftcluster.internal.incomplete import report_of
+from raftcluster.internal.text_files import to_text
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.importers import (
     berkeley_db,
@@ -68,7 +70,7 @@ class ImportTarget:
     def move(self, name: str, config: str = "", source: Path | None = None, **options: Any) -> dict[str, Any]:
         predecessor = Path(name).stem.partition("-")[0]
         file = self.file("config", f"{CONFIGS[name]}\n{config}")
-        return move_in(self.greylist, predecessor, source or RECORDED / name, config=file, **options)
+        return report_of(move_in, self.greylist, predecessor, source or RECORDED / name, config=file, **options)
 
     def reason(self, client: str, sender: str, recipient: str) -> str:
         return self.greylist.check(
@@ -113,20 +115,10 @@ def test_imported_triplet_expires_if_the_sender_never_retries(site: ImportTarget
     assert site.reason(*WAITING) == "new"
 
 
-def test_triplets_are_imported_while_a_member_runs_an_older_release(site: ImportTarget) -> None:
-    def enable_feature(name: str) -> None:
-        raise Rejected(f"mx2 lacks {name}")
-
-    site.greylist = Greylist(site.host, enable_feature=enable_feature)
-    (skipped,) = site.move("postgrey.txt", keep_settings=True)["skipped"]
-    assert "mx2 lacks" in skipped["why"]
-    assert site.reason(*ANNA) == "known"
-
-
 def test_large_import_creates_one_audit_entry(site: ImportTarget) -> None:
     rows = "".join(f"192.0.2.7,s{number}x@example.net,box@example.org\n" for number in range(3_000))
     move_in(site.greylist, "csv", site.file("known.csv", rows), author="admin")
-    (act,) = site.greylist.records.acts()
+    (act,) = site.greylist.records._internals.acts()
     assert (act.detail, act.author, site.greylist.stats()["records"]) == ("3000 records of csv", "admin", 3_000)
 
 
@@ -272,7 +264,9 @@ def test_invalid_csv_rows_are_reported_by_line(site: ImportTarget) -> None:
         "192.0.2.7,e@f,c@d,1,1",
         "192.0.2.7,e@f,c@d,1970-01-01",
     ]
-    found = move_in(site.greylist, "csv", site.file("known.csv", "\n".join(rows)))
+    with pytest.raises(Incomplete, match="some items of csv were not imported") as caught:
+        move_in(site.greylist, "csv", site.file("known.csv", "\n".join(rows)))
+    found = caught.value.result
     assert [each["what"][-6:] for each in found["skipped"]] == ["line 2", "line 3", "line 4", "line 6", "line 7"]
     site.host.now += 1000
     assert (found["waiting"], found["expired"], site.reason("192.0.2.7", "a@b", "c@d")) == (1, 1, "early")
@@ -286,7 +280,7 @@ def test_import_rejects_an_invalid_source_file(site: ImportTarget, predecessor: 
         site.file("letter", "Dear Anna"),
         site.file("cut.gz", b"\x1f\x8b\x08"),
     ):
-        with pytest.raises(Rejected) as caught:
+        with pytest.raises((Rejected, Refusal)) as caught:
             move_in(
                 site.greylist, predecessor, source, config=None if predecessor == "csv" else site.file("config", "")
             )
@@ -339,7 +333,9 @@ def test_csv_import_parses_status_values_and_spreadsheet_dates(site: ImportTarge
         f"192.0.2.7;anna@example.net;b@example.org;white;{days},75;1",
         "192.0.2.7;odd@example.net;b@example.org;purple;;1",
     ]
-    found = move_in(site.greylist, "csv", site.file("known.csv", "\n".join(rows)))
+    with pytest.raises(Incomplete, match="some items of csv were not imported") as caught:
+        move_in(site.greylist, "csv", site.file("known.csv", "\n".join(rows)))
+    found = caught.value.result
     assert (found["passed"], found["waiting"], found["expired"]) == (1, 1, 0)
     assert "purple" in found["skipped"][0]["why"]
     assert "ignored: score" in found["notes"][0]
@@ -393,7 +389,7 @@ def test_blockwise_decoding_equals_decoding_the_whole_file(text: str, encoding: 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sources, "BLOCK_BYTES", size)
         content = text.encode(encoding)
-        assert "".join(sources.text_lines(io.BytesIO(content), Path("file"))) == to_text(content)
+        assert "".join(sources.text_lines(io.BytesIO(content), Path("file"), "strict")) == to_text(content, "file")
 
 
 @pytest.mark.slow
@@ -458,7 +454,7 @@ def test_import_reports_a_limited_number_of_invalid_rows(site: ImportTarget, mon
     os.write(writing, gzip.compress(b"192.0.2.7,a@b,c@d\n" * 2 + b"wrong\n" * 10))
     os.close(writing)
     with os.fdopen(reading):
-        found = move_in(site.greylist, "csv", f"/proc/self/fd/{reading}")
+        found = report_of(move_in, site.greylist, "csv", f"/proc/self/fd/{reading}")
     assert (found["passed"], len(found["skipped"])) == (1, 3)
     assert "7 more rows" in found["notes"][0]
 
@@ -471,7 +467,7 @@ def test_import_aborts_without_changes_when_the_temp_directory_is_full(
 
     monkeypatch.setattr(spool, "_PART_BYTES", 1)
     monkeypatch.setattr(spool, "TemporaryFile", full)
-    with pytest.raises(Rejected, match="No space") as caught:
+    with pytest.raises(Refusal, match="No space") as caught:
         site.move("postgrey.txt")
     assert (caught.value.subject, site.host.proposals) == (tempfile.gettempdir(), 0)
     assert "TMPDIR" in caught.value.remedy

@@ -203,7 +203,7 @@ def test_options_take_effect_when_replication_is_disabled(option: str) -> None:
     greylist = Greylist(host, MemoryRows())
     greylist.configure({"replicate": False})
     play(host, greylist, option)
-    greylist.close()
+    greylist._close()
     assert read_record_count(host.tables["greylist"]) == 0
 
 

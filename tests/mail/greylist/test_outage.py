@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -74,8 +73,8 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OutageHost]
     store = LocalStore(tmp_path)
     made = OutageHost(request.param, store)
     yield made
-    made.greylist.close()
-    store.close()
+    made.greylist._close()
+    store._close()
 
 
 @pytest.mark.slow
@@ -152,10 +151,11 @@ def test_explain_omits_quorum_loss_when_it_is_irrelevant(site: OutageHost) -> No
 @pytest.mark.parametrize(("polls", "rule"), [(3, "new"), (1_000, "unavailable")])
 def test_explain_waits_a_limited_time_for_a_leader(polls: int, rule: str) -> None:
     outages = iter([Outage(time.monotonic(), True)] * polls)
-    with closing(
-        Greylist(LocalHost([GreylistMachine(), ListsMachine()]), outage=lambda: next(outages, None))
-    ) as greylist:
+    greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]), outage=lambda: next(outages, None))
+    try:
         assert greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["rule"] == rule
+    finally:
+        greylist._close()
 
 
 def follower(election: Any, linked: set[str]) -> Any:

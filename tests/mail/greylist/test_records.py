@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster import codec
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import Incomplete, InProgress, Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import once, request_id
 from raftcluster.mail.greylist.api import Greylist
@@ -28,13 +28,13 @@ from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_reco
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.selection import TRIPLET, Selection
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN
 from raftcluster.mail.greylist.records import api as records_api
 from raftcluster.mail.greylist.records import record_file
 from tests.support.local_host import LocalHost
 
-DELAY, WINDOW, LIFE = Settings().waits()
+DELAY, WINDOW, LIFE = waits_of(Settings())
 HOUR = 3_600_000
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 WHY: dict[str, Any] = {"author": "admin", "reason": "a good one"}
@@ -144,7 +144,7 @@ def test_forgotten_triplet_is_treated_as_new(host: LocalHost, greylist: Greylist
     assert greylist.check(**MAIL).reason == "waited"
     assert greylist.check(**{**MAIL, "recipient": "c@example.org"}).reason == "waited"
     assert greylist.records.forget(**{**MAIL, "sender": "no@example.net"})["forgotten"] == 0
-    (act, _) = greylist.records.acts()
+    (act, _) = greylist.records._internals.acts()
     assert (act.what, act.author, act.node, act.reason) == ("forgotten", "admin", host.name, "a good one")
 
 
@@ -213,7 +213,7 @@ def test_deletion_continues_in_the_background_after_a_timeout(
         greylist.check(**mail(number))
     host.now += 1
     monkeypatch.setattr(tombstones, "SWEEP_ROWS", 10)
-    with pytest.raises(Unavailable, match="is forgotten automatically"):
+    with pytest.raises(InProgress, match="is forgotten automatically"):
         greylist.records.forget(sender_domain="example.net", deadline=1e-9)
     for _ in range(9):
         host.now += pace.SHORTEST_STEP_MS
@@ -308,7 +308,7 @@ def test_importing_an_export_is_idempotent(host: LocalHost, greylist: Greylist, 
     other = Greylist(there)
     assert other.records.load(path, **WHY) == {"records": 31, "joined": 31, "expired": 0, "forgotten": 0}
     assert image(there) == image(host)
-    (act,) = other.records.acts()
+    (act,) = other.records._internals.acts()
     assert (act.what, act.detail, act.author) == ("imported", f"31 records of {path.name}", "admin")
     other.records.load(path)
     assert image(there) == image(host)
@@ -318,7 +318,7 @@ def test_importing_an_export_is_idempotent(host: LocalHost, greylist: Greylist, 
     assert not image(there), "they are in the index"
 
 
-def test_import_skips_corrupt_lines_with_a_warning(
+def test_import_of_a_corrupt_file_takes_the_intact_records_and_is_incomplete(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
     add_records(host, greylist)
@@ -327,7 +327,9 @@ def test_import_skips_corrupt_lines_with_a_warning(
     lines[4:7] = [lines[4][:40] + b"\n", b"x" * 200_000 + b"\n"]
     path.write_bytes(b"".join(lines))
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
-    found = Greylist(there).records.load(path)
+    with pytest.raises(Incomplete, match="only its 28 intact records were imported: line 5") as caught:
+        Greylist(there).records.load(path)
+    found = caught.value.result
     assert found["joined"] == len(image(there)) == 28
     assert [each.partition(":")[0] for each in found["warnings"]] == ["line 5", "line 6", f"line {len(lines)}"]
     assert "it had 31 records, and has 28" in found["warnings"][-1]
@@ -377,7 +379,7 @@ def first_line(fields: dict[str, Any]) -> str:
     ("text", "problem"),
     [
         ("", "line 1: the last line is missing: the file is truncated"),
-        ("\0\0\n", "line 1: is not the header of a greylist export"),
+        ("\0\0\n", "line 1: it is not UTF-8 text"),
         ("[" * 100_000 + "\n", "line 1: is cut, or longer than any record"),
         ("{" + "[" * 50_000 + "\n", "line 1: is not the header"),
         (
@@ -402,7 +404,7 @@ def test_import_rejects_files_that_are_not_valid_exports(
 
 def test_unreadable_and_endless_files_are_rejected(greylist: Greylist, tmp_path: Path) -> None:
     for file in (tmp_path, tmp_path / "absent", Path("/dev/zero")):
-        with pytest.raises(Rejected) as caught:
+        with pytest.raises((Rejected, Refusal)) as caught:
             greylist.records.load(file)
         assert caught.value.remedy
 
@@ -450,7 +452,7 @@ def test_interrupted_import_can_be_retried(
     path = write_export(tmp_path, greylist, "jsonl")
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     other = Greylist(there)
-    put, left = other.records.put, [2]
+    put, left = other.records._internals.put, [2]
 
     def breaking(rows: Any, why: Any = None) -> Any:
         left[0] -= 1
@@ -458,7 +460,7 @@ def test_interrupted_import_can_be_retried(
             raise Unavailable("no quorum")
         return put(rows, why)
 
-    monkeypatch.setattr(other.records, "put", breaking)
+    monkeypatch.setattr(other.records._internals, "put", breaking)
     with pytest.raises(Unavailable):
         other.records.load(path)
     assert len(image(there)) == 20

@@ -18,14 +18,14 @@ from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.check import CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
-from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
+from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision, access_line_waits_of, waits_of
 from raftcluster.mail.greylist.request import CheckRequest, Findings
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
 
-DELAY, WINDOW, LIFE = Settings().waits()
+DELAY, WINDOW, LIFE = waits_of(Settings())
 HOUR = 3_600_000
-LONG = Settings().access_line_waits().delay
+LONG = access_line_waits_of(Settings()).delay
 ACCESS_LINE_NAME = "dsl-7.isp.example"
 ANNA, BOX = "anna@example.net", "box@example.org"
 
@@ -35,7 +35,7 @@ class ExplainedGreylist:
 
     def __init__(self) -> None:
         self.facts, self.rows, machine = LocalTables(["facts"]), MemoryRows(), GreylistMachine()
-        self.facts.put("facts", b"enabled", pack([aliases.FEATURE]))
+        self.facts.put("facts", b"enabled", pack(sorted(machine.features.additions)))
         machine.gate = FeatureGate(self.facts, machine.features)
         self.host = LocalHost([machine, ListsMachine()])
         self.tables = self.host.tables["greylist"]
@@ -59,7 +59,7 @@ def site(request: pytest.FixtureRequest) -> Iterator[ExplainedGreylist]:
     if changes := getattr(request, "param", None):
         made.greylist.configure(changes)
     yield made
-    made.greylist.close()
+    made.greylist._close()
     for table, rows in made.tables.rows.items():
         for key, row in rows.items():
             GreylistMachine().inspect(table, key, row)

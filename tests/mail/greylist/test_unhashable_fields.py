@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
 from typing import Any
 
 import pytest
@@ -17,6 +16,7 @@ from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.verdict import Verdict, undecided
 from tests.support.local_host import LocalHost
 from tests.support.name_server import NameServer
+from tests.support.parts import closing_part
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -45,7 +45,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def greylist(host: LocalHost) -> Iterator[Greylist]:
-    with closing(Greylist(host)) as greylist:
+    with closing_part(Greylist(host)) as greylist:
         greylist.preload()
         yield greylist
 
@@ -87,7 +87,7 @@ def test_whole_batch_gets_its_first_passes(greylist: Greylist, host: LocalHost) 
 
 
 def test_mail_with_an_unhashable_instance_is_checked_again_after_spf(host: LocalHost) -> None:
-    with NameServer() as server, closing(Greylist(host, nameservers=Nameservers.of(server.address))) as greylist:
+    with NameServer() as server, closing_part(Greylist(host, nameservers=Nameservers.of(server.address))) as greylist:
         server.spf("example.net", "ip4:192.0.2.0/24 -all")
         greylist.preload()
         verdicts = greylist.check_many([ODD_MAILS["instance"], OTHER])

@@ -20,12 +20,12 @@ from raftcluster.mail.greylist.machine.clients import CLIENTS as CLIENT_ROWS
 from raftcluster.mail.greylist.machine.expiry import EXPIRY, RECORDS
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_record
 from raftcluster.mail.greylist.machine.record import NODES_MAX, Record
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.verdict import Verdict
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 
-DELAY, WINDOW, LIFE = Settings().waits()
+DELAY, WINDOW, LIFE = waits_of(Settings())
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 KEY = bytes.fromhex("60f8c2d327e0326b92d55b72882a61d2")
 
@@ -59,7 +59,7 @@ class NodePair:
 
     def close(self) -> None:
         for node in self.nodes:
-            node.close()
+            node._close()
 
 
 @pytest.fixture

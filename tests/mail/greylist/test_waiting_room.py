@@ -28,8 +28,8 @@ MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@exampl
 def node(monkeypatch):
     monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.0)
     node = HeldNode()
-    with closing(node.greylist):
-        yield node
+    yield node
+    node.greylist._close()
 
 
 @pytest.fixture

@@ -58,7 +58,7 @@ class Sender:
 
     def decide(self, count: int) -> None:
         for _ in range(count):
-            self.log.decided(MAIL, VERDICT, "policy")
+            self.log._decided(MAIL, VERDICT, "policy")
         assert self.log.flush()
 
     def state(self) -> dict[str, Any]:
@@ -78,7 +78,7 @@ def sender(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sender]:
     monkeypatch.setattr(target, "PROBE_SECONDS", 0.05)
     made = Sender(tmp_path)
     yield made
-    made.log.close()
+    made.log._close()
     assert [each.name for each in threading.enumerate() if each.name == "raftcluster-export"] == []
 
 
@@ -174,7 +174,7 @@ def test_clean_restart_exports_no_duplicates(sender: Sender, transport: Receiver
     transport.start()
     sender.decide(300)
     eventually(lambda: len(transport.messages) >= 300)
-    sender.log.close()
+    sender.log._close()
     sender.open()
     sender.decide(300)
     eventually(lambda: len(transport.messages) >= 600)
@@ -206,7 +206,7 @@ def test_possibly_undelivered_entries_are_resent_after_a_crash(sender: Sender, m
         sender.decide(100)
         eventually(lambda: len(receiver.messages) == 100)
         monkeypatch.setattr(target.SyslogReceiver, "finish", lambda self: False)  # simulates a crash
-        sender.log.close()
+        sender.log._close()
         monkeypatch.undo()
         sender.open()
         sender.decide(1)
@@ -227,7 +227,7 @@ def test_no_entries_are_lost_when_the_receiver_stops_reading(sender: Sender, tra
             assert sender.log.flush()
             assert time.monotonic() < began + 60
         assert sender.state()["behind"] > 0
-        assert sender.log.troubles() == {}
+        assert sender.log._alarms() == {}
         receiver.reading.set()
         last = sender.log.status()["last"]
         eventually(lambda: receiver.sequences()[-1:] == [last])
@@ -300,7 +300,7 @@ def test_pending_tls_handshake_does_not_delay_close(sender: Sender, pem: Pem, mo
         with listener.accept()[0] as session:
             assert session.recv(1), "it has begun"
             began = time.monotonic()
-            sender.log.close()
+            sender.log._close()
             assert time.monotonic() - began < PATIENCE_SECONDS
 
 
@@ -329,8 +329,8 @@ def test_sequence_numbers_continue_after_log_files_are_deleted(sender: Sender) -
         sender.set(export=f"tcp://127.0.0.1:{port}")
         sender.decide(100)
         eventually(lambda: len(receiver.messages) == 100)
-        sender.log.close()
-        for each in files.files(sender.log.folder):
+        sender.log._close()
+        for each in files.files(sender.log._folder):
             each.path.unlink()
         sender.open()
         sender.decide(1)
@@ -409,15 +409,15 @@ def test_export_failing_for_a_minute_raises_an_alarm(sender: Sender) -> None:
     sender.set(export=f"tcp://127.0.0.1:{port}")
     eventually(lambda: sender.log._exporter._job.failures >= jobs.FAILURES)
     sender.supervision.jobs.advance(59, has_outage=False)
-    assert sender.supervision.troubles() == {}
+    assert sender.supervision.alarms() == {}
     sender.supervision.jobs.advance(1, has_outage=False)
     alarm = (
         f"the mail log is not exported to tcp://127.0.0.1:{port}: Connection refused "
         "(check that the destination is running, and that this host can reach it)"
     )
-    eventually(lambda: sender.supervision.troubles() == {"maillog-export": alarm})
-    sender.log.close()
-    assert sender.supervision.troubles() == {}
+    eventually(lambda: sender.supervision.alarms() == {"maillog-export": alarm})
+    sender.log._close()
+    assert sender.supervision.alarms() == {}
 
 
 @contextmanager

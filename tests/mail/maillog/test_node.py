@@ -15,8 +15,6 @@ from raftcluster.assembly.client import Client
 from raftcluster.assembly.worker import Worker
 from raftcluster.errors import Rejected
 from raftcluster.mail.maillog import entry, files, merge
-from raftcluster.mail.maillog.extension import MailLogExtension
-from raftcluster.server.control_server import ControlServer
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 
@@ -28,7 +26,7 @@ MARK = "helo-7c1f0b.example.net"
 @pytest.fixture
 def service(tmp_path: Path) -> Iterator[raftcluster.Service]:
     path = tmp_path / "mx1"
-    raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
+    raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
     with raftcluster.Service(
         path, policy="inet:127.0.0.1:0", workers=tmp_path / "workers.sock", deadline=30, ready_seconds=60
     ) as running:
@@ -43,7 +41,7 @@ def files_containing(folder: Path, what: bytes) -> list[str]:
 def test_greylist_decisions_from_every_api_are_logged(service: raftcluster.Service, tmp_path: Path) -> None:
     node = service.node
     mail: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
-    control = Client(node.directory.control_socket)
+    control = Client(node._directory.control_socket)
     with PolicyClient(control.status()["policy"]["address"]) as client:
         client.ask(helo_name=MARK, instance="1")
         client.ask(protocol_state="DATA")
@@ -85,10 +83,20 @@ def test_greylist_decisions_from_every_api_are_logged(service: raftcluster.Servi
 
 
 @pytest.mark.slow
-def test_merged_log_is_parsed_on_the_client(
-    service: raftcluster.Service, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node, client = service.node, Client(service.node.directory.control_socket)
+def test_caller_without_a_source_logs_its_verdicts_itself(service: raftcluster.Service) -> None:
+    node = service.node
+    node.greylist.preload()
+    mails = [raftcluster.Mail(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")]
+    verdicts: list[Any] = []
+    node.greylist.submit_many(lambda _, answers: verdicts.extend(answers), mails, source="")
+    eventually(lambda: verdicts)
+    node.greylist.decided_many(mails, verdicts, "milter")
+    assert node.maillog.flush()
+    assert [each.source for each in node.maillog.read()] == ["milter"]
+
+
+def test_merged_log_is_parsed_on_the_client(service: raftcluster.Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, client = service.node, Client(service.node._directory.control_socket)
     for number in range(300):  # Escaped, a batch of these would be larger than a frame.
         node.maillog.write(
             "antispam", "Deleted", **dict.fromkeys(("helo", "sender", "subject"), f"{number}{'ü' * 990}")
@@ -110,17 +118,6 @@ def test_merged_log_is_parsed_on_the_client(
     assert [each for batch in client.logs(1.0) for each in batch["entries"]] == asyncio.run(asynchronously()) == wanted
     assert len(wanted) == 300
     assert threads == {threading.current_thread()}
-    assert [each for batch in client.stream("logs") for each in batch["entries"]] == wanted, "an older client"
-    monkeypatch.setattr(
-        MailLogExtension, "calls", [call for call in MailLogExtension.calls if call.name != "logs.lines"]
-    )
-    monkeypatch.setattr("raftcluster.server.call_server.MINOR", 1)
-    older, client = ControlServer(node, tmp_path / "older.sock"), Client(tmp_path / "older.sock")
-    older.start()
-    try:
-        assert [each for batch in client.logs() for each in batch["entries"]] == asyncio.run(asynchronously()) == wanted
-    finally:
-        older.close()
 
 
 def test_mail_log_is_not_stored_in_replicated_state(service: raftcluster.Service) -> None:
@@ -136,7 +133,7 @@ def test_mail_log_is_not_stored_in_replicated_state(service: raftcluster.Service
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org", helo=MARK)
     assert node.maillog.flush()
     node.config.local.set("local/maillog/keep_days", 7)
-    path = node.directory.path
+    path = node._directory.path
     node.close()
     assert files_containing(path / "maillog", MARK.encode()) != []
     assert files_containing(path / "log", MARK.encode()) == files_containing(path / "tables", MARK.encode()) == []

@@ -117,7 +117,7 @@ def test_entries_are_dropped_on_low_disk_space_and_the_gap_is_logged(
     for number in range(10):
         disk.put(number)
     eventually(lambda: disk.writer.dropped == 10)
-    assert "free" in disk.writer.trouble
+    assert "free" in disk.writer.problem
     assert disk.entries() == []
     disk.space = writer.MAILLOG_RESERVE_BYTES
     assert disk.writer.flush(), "it has noticed the space"
@@ -127,7 +127,7 @@ def test_entries_are_dropped_on_low_disk_space_and_the_gap_is_logged(
     assert (gap.action, gap.lost, gap.sequence) == ("Dropped", 10, 11)
     assert "free" in gap.reason
     assert (last.subject, last.sequence) == ("10", 12)
-    assert disk.writer.trouble == ""
+    assert disk.writer.problem == ""
 
 
 def test_write_error_drops_entries_without_stopping_the_writer(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -139,7 +139,7 @@ def test_write_error_drops_entries_without_stopping_the_writer(disk: Disk, monke
     monkeypatch.setattr(files.Appender, "append", fail)
     disk.put(1)
     eventually(lambda: disk.writer.dropped == 1)
-    assert "Input/output" in disk.writer.trouble
+    assert "Input/output" in disk.writer.problem
     monkeypatch.setattr(files.Appender, "append", append)
     disk.put(2)
     assert disk.writer.flush()
@@ -176,7 +176,7 @@ def test_entries_are_reported_as_possibly_lost_after_a_failed_sync(disk: Disk, m
     assert set(synced) == {newest}, "nothing is written behind what may be lost"
     assert disk.writer.unsure == 2
     assert disk.writer.dropped == 0
-    assert disk.writer.trouble == "2 entries may be lost: the disk failed: [Errno 5] Input/output error"
+    assert disk.writer.problem == "2 entries may be lost: the disk failed: [Errno 5] Input/output error"
 
 
 def test_sync_error_during_rotation_is_reported(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -190,7 +190,7 @@ def test_sync_error_during_rotation_is_reported(disk: Disk, monkeypatch: pytest.
         eventually(lambda: disk.writer.dropped == 1)
     disk.put(2)
     assert disk.writer.flush()
-    assert "the disk failed: [Errno 5] Input/output error" in disk.writer.trouble
+    assert "the disk failed: [Errno 5] Input/output error" in disk.writer.problem
 
 
 def test_close_flushes_queued_entries(disk: Disk) -> None:
@@ -215,14 +215,14 @@ class LoggingNode:
 
     def decided(self, count: int = 1) -> None:
         for _ in range(count):
-            self.log.decided(MAIL, VERDICT, "policy")
+            self.log._decided(MAIL, VERDICT, "policy")
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[LoggingNode]:
     made = LoggingNode(tmp_path)
     yield made
-    made.log.close()
+    made.log._close()
 
 
 def test_greylist_and_application_entries_share_one_log(node: LoggingNode) -> None:
@@ -282,7 +282,7 @@ def test_settings_are_validated_before_they_are_stored(node: LoggingNode) -> Non
             node.local.set(f"local/maillog/{key}", value)
         assert node.local.get(f"local/maillog/{key}") != value
     node.local.set("local/ui/theme", "dark")
-    assert node.log.settings == MailLogSettings(keep_bytes=1024**2 * 64)
+    assert node.log._settings == MailLogSettings(keep_bytes=1024**2 * 64)
     with pytest.raises(Rejected, match="not set"):
         node.local.delete("local/maillog/keep_days")
 
@@ -293,7 +293,7 @@ def test_settings_changes_take_effect_immediately(node: LoggingNode) -> None:
     for _ in range(20):
         node.decided(100)
         assert node.log.flush()
-    assert len(files.files(node.log.folder)) >= 2
+    assert len(files.files(node.log._folder)) >= 2
     assert int(str(node.log.status()["bytes"])) < 3 * 64 * 1024 + 40_000
 
 
@@ -301,30 +301,30 @@ def test_unknown_settings_are_ignored(tmp_path: Path) -> None:
     rows = MemoryRows()
     LocalConfig(rows).set("local/maillog/of_tomorrow", 1)
     log = MailLog(tmp_path / "maillog", LocalConfig(rows), FACTS)
-    log.decided(MAIL, VERDICT, "policy")
+    log._decided(MAIL, VERDICT, "policy")
     assert log.flush()
-    assert log.settings == MailLogSettings()
-    log.close()
+    assert log._settings == MailLogSettings()
+    log._close()
 
 
 def test_unreadable_log_directory_does_not_prevent_startup(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
     log = MailLog(tmp_path / "maillog", LocalConfig(MemoryRows()), FACTS)
-    log.decided(MAIL, VERDICT, "policy")
+    log._decided(MAIL, VERDICT, "policy")
     assert "Not a directory" in str(log.status()["trouble"])
-    log.close()
+    log._close()
 
 
 def test_disabling_a_broken_mail_log_clears_its_alarm(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
     local = LocalConfig(MemoryRows())
     log = MailLog(tmp_path / "maillog", local, FACTS)
-    assert "maillog" in log.troubles()
+    assert "maillog" in log._alarms()
     local.set("local/maillog/enabled", False)
-    assert log.troubles() == {}
+    assert log._alarms() == {}
     local.set("local/maillog/enabled", True)
-    assert "maillog" in log.troubles()
-    log.close()
+    assert "maillog" in log._alarms()
+    log._close()
 
 
 def test_status_tolerates_a_concurrently_deleted_file(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -342,8 +342,8 @@ def test_close_leaks_no_threads(tmp_path: Path) -> None:
     for _ in range(3):
         nodes.append(LoggingNode(tmp_path))
         nodes[-1].decided()
-        nodes[-1].log.close()
-        nodes[-1].log.close()
+        nodes[-1].log._close()
+        nodes[-1].log._close()
         nodes[-1].decided()
     assert set(threading.enumerate()) <= before
     assert [each.sequence for each in nodes[0].log.read()] == [1, 2, 3]
@@ -399,11 +399,11 @@ def test_entries_are_not_durable_until_fsync_even_if_logging_is_turned_off(
         off.start()
         assert reached.wait(60)
         eventually(lambda: node.log._writer is None or node.log._writer._closed.is_set())
-        assert node.log.durable() == 0
+        assert node.log._durable() == 0
     finally:
         power.set()
         off.join(60)
-    assert node.log.durable() == 1
+    assert node.log._durable() == 1
 
 
 def test_entries_beyond_the_queue_capacity_are_dropped(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -429,32 +429,32 @@ def test_entries_queued_during_a_write_are_not_lost(disk: Disk) -> None:
         disk.put(number)
     assert disk.writer.flush()
     assert disk.writer.last == 500
-    assert disk.writer.trouble == ""
+    assert disk.writer.problem == ""
 
 
 def test_writer_keeps_running_after_an_unexpected_exception(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk.writer, "_write", lambda entries: 1 // 0)
     disk.put(1)
     eventually(lambda: not disk.writer._queue)
-    assert "ZeroDivisionError" in disk.writer.trouble
+    assert "ZeroDivisionError" in disk.writer.problem
     monkeypatch.delattr(disk.writer, "_write")
     disk.put(2)
     assert disk.writer.flush()
     assert disk.writer.dropped == 1
     assert disk.entries()[-1].subject == "2"
-    assert disk.writer.trouble == ""
+    assert disk.writer.problem == ""
 
 
 def test_entries_stay_queued_until_the_writer_thread_can_start(disk: Disk) -> None:
     with no_more_threads():
         disk.put(1)
-        assert "new thread" in disk.writer.trouble
+        assert "new thread" in disk.writer.problem
         disk.put(2)
         assert not disk.writer.flush(0.1)
     disk.put(3)
     assert disk.writer.flush()
     assert [each.subject for each in disk.entries()] == ["1", "2", "3"]
-    assert disk.writer.trouble == ""
+    assert disk.writer.problem == ""
 
 
 def test_close_succeeds_when_the_writer_thread_never_started(tmp_path: Path) -> None:

@@ -108,7 +108,7 @@ def test_hung_node_blocks_only_the_first_cache_refresh(monkeypatch: pytest.Monke
         with hanging_tick_thread(node):
             monkeypatch.setattr(node._runtime, "query", note_and_query)
             for _ in range(2):
-                greylist.lists.refresh()
+                greylist._indexer.refresh()
                 greylist._allowed_clients.refresh()
                 greylist._settings.refresh(is_brief=True)
             assert len(waits) == 1

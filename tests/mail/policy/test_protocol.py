@@ -48,8 +48,8 @@ def cut(data: bytes, places: list[int]) -> list[bytes]:
 
 
 def test_postfix_request_is_parsed() -> None:
-    (request,), trouble = parse([POSTFIX])
-    assert trouble is None
+    (request,), problem = parse([POSTFIX])
+    assert problem is None
     assert request["sender"] == ""
     assert request["recipient"] == "b@example.org"
     assert request["protocol_state"] == "RCPT"
@@ -89,8 +89,8 @@ def test_parser_returns_attribute_values_unchanged(attributes: dict[str, str], p
 
 @given(st.binary().filter(lambda value: b"\n" not in value))
 def test_arbitrary_attribute_bytes_decode_to_valid_unicode(value: bytes) -> None:
-    (request,), trouble = parse([b"sender=" + value + b"\n\n"])
-    assert trouble is None
+    (request,), problem = parse([b"sender=" + value + b"\n\n"])
+    assert problem is None
     request["sender"].encode()
 
 
@@ -111,11 +111,11 @@ def test_invalid_utf8_is_escaped() -> None:
     ],
 )
 def test_malformed_input_does_not_discard_earlier_requests(data: bytes, words: str) -> None:
-    requests, trouble = parse([POSTFIX + data])
+    requests, problem = parse([POSTFIX + data])
     assert len(requests) == 1
-    assert trouble is not None
-    assert words in trouble
-    assert parse(cut(POSTFIX + data, list(range(0, 5000, 7)))) == (requests, trouble)
+    assert problem is not None
+    assert words in problem
+    assert parse(cut(POSTFIX + data, list(range(0, 5000, 7)))) == (requests, problem)
 
 
 @pytest.mark.slow
@@ -151,8 +151,8 @@ def test_parser_buffer_is_bounded(pieces: list[bytes]) -> None:
 def test_values_at_the_limits_are_accepted() -> None:
     longest = b"a=" + b"x" * (protocol.POLICY_LINE_BYTES - 2) + b"\n"
     many = b"".join(b"n%d=\n" % n for n in range(protocol.POLICY_ATTRIBUTES))
-    requests, trouble = parse([longest + b"\n" + many + b"\n"])
-    assert trouble is None
+    requests, problem = parse([longest + b"\n" + many + b"\n"])
+    assert problem is None
     assert [len(request) for request in requests] == [1, protocol.POLICY_ATTRIBUTES]
 
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster.errors import AddressInUse, MissingPrivilege, Rejected, Unavailable
+from raftcluster.errors import AddressInUse, Refusal, Rejected, Unavailable
 from raftcluster.internal.host import Completion
 from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
@@ -611,7 +611,7 @@ def test_accept_recovers_from_file_descriptor_exhaustion(host: LocalHost, serve:
 
 
 def test_unwritable_socket_path_is_reported(host: LocalHost) -> None:
-    with pytest.raises((MissingPrivilege, AddressInUse, Rejected), match="/proc/none"):
+    with pytest.raises(Refusal, match="/proc/none"):
         PolicyServer(Greylist(host), "unix:/proc/none/policy.sock").start()
 
 

@@ -35,7 +35,7 @@ def serving(folder: Path, **options: Any) -> Iterator[raftcluster.Node]:
 
 def alarm(node: raftcluster.Node) -> str:
     """Return the text of the alarm `postfix` after a check that has begun after this call."""
-    watcher = next(each for each in node.extensions if isinstance(each, extension.PostfixExtension))._watcher
+    watcher = next(each for each in node._extensions if isinstance(each, extension.PostfixExtension))._watcher
     for _ in range(2):
         last = watcher._next_check
         eventually(lambda last=last: watcher._next_check != last)

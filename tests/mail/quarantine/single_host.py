@@ -30,14 +30,14 @@ class Host:
 
     def __init__(self, path: Path, server: SmtpServer) -> None:
         self.path, self.server, self.running = path, server, ExitStack()
-        raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)), lab=True)
+        raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)))
 
     def start(self, **settings: Any) -> None:
         self.running.close()
         settings |= {"quarantine": ("127.0.0.1", 0), "release": ("127.0.0.1", self.server.port), "nameservers": "none"}
         self.node = self.running.enter_context(Service(self.path, policy=None, ready_seconds=60, **settings)).node
-        assert self.node.keeper is not None
-        self.keeper: HeldMail = self.node.keeper
+        assert self.node._mail.quarantine.held_mail is not None
+        self.keeper: HeldMail = self.node._mail.quarantine.held_mail
 
     @contextmanager
     def lmtp(self) -> Iterator[smtplib.LMTP]:

@@ -176,7 +176,7 @@ def test_caller_cannot_redirect_a_released_message() -> None:
     """No parameter can carry an address or a header."""
     for name in ("release", "arelease"):
         parameters = inspect.signature(getattr(Quarantine, name)).parameters
-        assert list(parameters) == ["self", "id", "number", "author", "again", "claim", "deadline"]
+        assert list(parameters) == ["self", "id", "number", "author", "again", "malware", "claim", "deadline"]
 
 
 def test_failed_release_can_be_retried(application: MailApplication) -> None:
@@ -235,7 +235,7 @@ def test_release_rejects_a_tampered_message(application: MailApplication, messag
 
 def test_release_times_out_when_the_store_hangs(application: MailApplication, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = application.capture()
-    monkeypatch.setattr("raftcluster.mail.quarantine.release._boot_seconds", iter([0.0, 121.0]).__next__)
+    monkeypatch.setattr("raftcluster.mail.quarantine.release.boot_seconds", iter([0.0, 121.0]).__next__)
     with pytest.raises(Unavailable, match="nothing was delivered: reading"):
         application.quarantine.release(ident, 1)
     monkeypatch.undo()
@@ -378,7 +378,7 @@ def test_release_raises_outcome_unknown_if_the_result_is_never_committed(
 
     def no_quorum() -> str:
         host.failure = Unavailable("no leader")
-        application.quarantine.close()
+        application.quarantine._close()
         return "250 taken"
 
     application.on_delivery = no_quorum
@@ -404,7 +404,7 @@ def test_release_succeeds_even_if_a_read_fails_after_delivery(
             monkeypatch.setattr(host, "query", unavailable)
         return "250 taken"
 
-    with closing(AloneReleases(host, cast(LocalStore, MemoryRows()), lambda name: None)) as alone:
+    with closing(AloneReleases(host, cast(LocalStore, MemoryRows()))) as alone:
         application = MailApplication(host, alone=alone)
         application.quarantine.attach(KEY, application.open, accept)
         ident = application.capture(lifetime=60.0)

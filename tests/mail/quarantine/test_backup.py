@@ -15,6 +15,7 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster import BackupDamaged, BackupIncomplete, Node, Service
 from raftcluster.cli.main import main
+from raftcluster.lifecycle.backup.schedule import KEY
 from raftcluster.mail.quarantine.copies import former_mail
 from tests.support.clusters import Cluster
 from tests.support.commands import run
@@ -37,7 +38,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 def test_restored_mail_can_be_released_intact_from_another_host(node: Node, tmp_path: Path) -> None:
     held = {hold(node, content): content for content in (message("small"), message("large", 10_000))}
     file = tmp_path / "backup"
-    written = run(node.directory.path, "backup", "--with-mail", str(file))
+    written = run(node._directory.path, "backup", str(file))
     assert written.returncode == 0
     assert written.stderr == ""
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
@@ -58,20 +59,49 @@ def test_restored_mail_can_be_released_intact_from_another_host(node: Node, tmp_
     assert [each.data for each in smtp.taken] == [content + b".\r\n" for content in held.values()]
 
 
-def test_backup_warns_when_it_omits_quarantined_mail(
-    node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    directory = node.directory.path
-    assert run(directory, "backup", str(tmp_path / "empty")).stderr == ""
+def test_verify_and_restore_say_that_a_backup_was_made_without_mail(node: Node, tmp_path: Path) -> None:
+    directory = node._directory.path
     hold(node, message("held"))
     file = tmp_path / "backup"
-    assert WITHOUT_MAIL in run(directory, "backup", str(file)).stderr
+    assert run(directory, "backup", "--without-mail", str(file)).stderr == ""
     assert file.read_bytes().startswith(b"raftcluster backup 1\n")
-    assert WITHOUT_MAIL in run(directory, "backup", "-").stderr
     assert WITHOUT_MAIL in run(directory, "backup", "verify", str(file)).stderr
     assert WITHOUT_MAIL in restore(tmp_path / "new", file)
-    assert WITHOUT_MAIL in run(directory, "backup", "schedule", str(tmp_path / "folder")).stderr
-    eventually(lambda: "1 held messages, but not their files" in caplog.text)
+
+
+@pytest.mark.parametrize("way", ["client", "schedule", "remote schedule", "command", "schedule of 1.0"])
+def test_backup_includes_held_mail_by_default(node: Node, tmp_path: Path, way: str) -> None:
+    hold(node, message("held"))
+    folder = tmp_path / "folder"
+    folder.mkdir()
+    client = raftcluster.Client(node._directory.path)
+    ways = {
+        "client": lambda: client.backup(folder / "a.mail.backup"),
+        "schedule": lambda: node.backups.schedule(folder),
+        "remote schedule": lambda: client.backups.schedule(str(folder)),
+        "command": lambda: run(node._directory.path, "backup", "schedule", str(folder)),
+        "schedule of 1.0": lambda: node.config.local.set(KEY, {"folder": str(folder), "every": 3600, "keep": 7}),
+    }
+    ways[way]()
+    (file,) = eventually(lambda: [each for each in folder.glob("*.mail.backup") if each.stat().st_size])
+    assert raftcluster.backup.verify(file).files["held messages"].saved == 1
+
+
+def test_host_without_the_quarantine_backs_up_its_own_files_and_those_of_others(tmp_path: Path) -> None:
+    raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=address())
+    with Node.open(tmp_path / "mx1", ready_seconds=60, **HOLDING) as first:
+        hold(first, message("held"))
+    with Node.open(tmp_path / "mx1", ready_seconds=60) as first:
+        assert first.backup(tmp_path / "own").files["held messages"].saved == 1
+    with Node.open(tmp_path / "mx1", ready_seconds=60, **HOLDING) as first:
+        own = first.members.get(first.id)
+        token = str(first.members.invite("mx2"))
+        raftcluster.join(tmp_path / "mx2", address=(own.host, own.port), token=token, node="mx2", listen=address())
+        with Node.open(tmp_path / "mx2", ready_seconds=60) as second:
+            assert second.backup(tmp_path / "fetched").files["held messages"].saved == 1
+            first.close()
+            with pytest.raises(BackupIncomplete):
+                second.backup(tmp_path / "alone", consistency="local")
 
 
 def test_backup_with_a_lost_message_is_written_but_reported_incomplete(node: Node, tmp_path: Path) -> None:
@@ -79,7 +109,7 @@ def test_backup_with_a_lost_message_is_written_but_reported_incomplete(node: Nod
     lost = hold(node, message("lost"))
     file_of(node, lost).write_bytes(b"damaged")
     file = tmp_path / "backup"
-    piped = CliRunner().invoke(main, ["-C", str(node.directory.path), "backup", "--with-mail", "-"])
+    piped = CliRunner().invoke(main, ["-C", str(node._directory.path), "backup", "-"])
     assert piped.exit_code == 19
     assert lost in piped.stderr
     file.write_bytes(piped.stdout_bytes)
@@ -90,7 +120,7 @@ def test_backup_with_a_lost_message_is_written_but_reported_incomplete(node: Nod
     assert (tmp_path / "new" / "quarantine" / kept).read_bytes() == file_of(node, kept).read_bytes()
 
     with pytest.raises(BackupIncomplete, match=lost):
-        node.backup(tmp_path / "second", with_mail=True)
+        node.backup(tmp_path / "second")
     assert raftcluster.backup.verify(tmp_path / "second").files["held messages"].saved == 1
 
 
@@ -101,12 +131,12 @@ def test_backup_fetches_missing_messages_from_a_peer(tmp_path: Path) -> None:
         eventually(lambda: deleted.exists() and damaged.exists())
         deleted.unlink()
         damaged.write_bytes(b"damaged")
-        assert cluster[1].backup(tmp_path / "backup", with_mail=True).files["held messages"].saved == 2
+        assert cluster[1].backup(tmp_path / "backup").files["held messages"].saved == 2
 
 
 def test_backup_stays_valid_if_a_message_is_discarded_while_it_runs(node: Node, tmp_path: Path) -> None:
     ident = hold(node, message("discarded"))
-    content = node.backup_content(with_mail=True)
+    content = node._backup_content()
     node.quarantine.discard(ident)
     file_of(node, ident).unlink(missing_ok=True)
     raftcluster.backup.save(tmp_path / "backup", content)
@@ -115,7 +145,7 @@ def test_backup_stays_valid_if_a_message_is_discarded_while_it_runs(node: Node, 
 
 def test_verify_detects_corruption_in_backed_up_mail(node: Node, tmp_path: Path) -> None:
     hold(node, message("held"))
-    whole = b"".join(node.backup_content(with_mail=True))
+    whole = b"".join(node._backup_content())
     places = range(whole.rindex(b"rows"), len(whole))
     cut = [whole[:place] for place in places[::7]]
     changed = [whole[:place] + bytes([whole[place] ^ 1]) + whole[place + 1 :] for place in places[::7]]
@@ -137,20 +167,20 @@ def test_retention_keeps_the_last_complete_backup_when_the_newest_is_incomplete(
     ident = hold(node, message("held"))
     folder = tmp_path / "folder"
     pass_days(0)
-    node.backups.schedule(folder, keep=1)
+    node.backups.schedule(folder, keep=1, with_mail=False)
     wait_for("backup")
-    assert run(node.directory.path, "backup", "schedule", "--with-mail").stderr == ""
+    assert run(node._directory.path, "backup", "schedule", "--with-mail").stderr == ""
     wait_for("mail.backup")
 
     file_of(node, ident).unlink()
     pass_days(1)
-    node.backups.schedule(folder, every="12h", keep=1, with_mail=True)
+    node.backups.schedule(folder, every="12h", keep=1)
     wait_for("mail.backup", "incomplete.backup")
     eventually(lambda: "lacks held messages" in node.status()["alarms"].get("backup", ""))
 
     node.quarantine.discard(ident)
     pass_days(2)
-    run(node.directory.path, "backup", "schedule", "--every", "6h")
+    run(node._directory.path, "backup", "schedule", "--every", "6h")
     wait_for("mail.backup")
     eventually(lambda: "backup" not in node.status()["alarms"])
 
@@ -166,7 +196,7 @@ def test_restore_keeps_mail_quarantined_after_the_backup(
     content = message("later")
     with Node.open(old, **HOLDING) as node:
         earlier = hold(node, message("earlier"))
-        node.backup(tmp_path / "backup")
+        node.backup(tmp_path / "backup", with_mail=False)
         eventually(lambda: node.quarantine.new_id()[:12] > earlier[:12], what="the time in new ids has advanced")
         if way == "rejoined":  # The former cluster goes on holding mail after the restore.
             restore(new, tmp_path / "backup")
@@ -184,7 +214,7 @@ def test_restore_keeps_mail_quarantined_after_the_backup(
             node = running.enter_context(Node.open(old, **HOLDING))
         eventually(lambda: "quarantine-former" in node.status()["alarms"])
         assert node.quarantine.headers(earlier) == [("Subject", "earlier")]
-        (aside,) = (node.directory.path / "quarantine-former").glob("*.eml")
+        (aside,) = (node._directory.path / "quarantine-former").glob("*.eml")
         assert aside.name == f"{later}.eml"
         assert aside.read_bytes() == content
         assert aside.with_suffix(".envelope").exists() is (way == "rejoined")

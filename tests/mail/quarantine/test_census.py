@@ -17,7 +17,6 @@ from raftcluster.assembly.client import Client
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.copies import census, copies
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.transport.stream import Stream
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -31,7 +30,7 @@ class HoldingNodes:
     def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
         self.cluster = cluster
         self.names = [node.name for node in cluster]
-        keeper = cluster[0].keeper
+        keeper = cluster[0]._mail.quarantine.held_mail
         assert keeper is not None
         envelope = Envelope("a@example.net")
         envelope.rcpt("b@example.org")
@@ -98,7 +97,7 @@ def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatc
     eventually(lambda: site.node.status()["quarantine"]["damaged"] == 1, what="the status counts the damaged file")
     eventually(lambda: site.node.status()["quarantine"]["missing"] == 1, what="the status counts the lost message")
 
-    eventually(lambda: ruined in site.cluster[1].keeper.copies._saved_damage)
+    eventually(lambda: ruined in site.cluster[1]._mail.quarantine.held_mail.copies._saved_damage)
     site.cluster.stop(1)
     site.cluster.start(1)
     eventually(lambda: site.cluster[1].status()["quarantine"]["damaged"] == 1, what="a restart forgets no damage")
@@ -108,27 +107,14 @@ def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatc
     site.cluster.stop(2)
     assert site.intact(lost) == "-"
     assert f"start {site.names[2]}" in site.run("quarantine", "release", lost, "1").stderr
-    page = Client(site.cluster.path(0) / "control.sock").quarantine.census()
+    page = Client(site.cluster.path(0) / "control.sock").quarantine._census()
     assert (page["lost"], page["unknown"], page["silent"]) == ([], [lost], [site.names[2]])
 
 
 def test_messages_are_not_evicted_when_only_the_smallest_host_is_full(site: HoldingNodes) -> None:
     small = site.cluster[1]
     small.quarantine.configure({"when_full": "evict"})
-    small.keeper.store.limit = small.keeper.store.size
-    small.keeper.room.make_room(0, 30.0)
+    small._mail.quarantine.held_mail.store.limit = small._mail.quarantine.held_mail.store.size
+    small._mail.quarantine.held_mail.room.make_room(0, 30.0)
     assert site.verify()[1]["messages"] == 3
     assert "give all hosts the same --quarantine-size" in small.status()["alarms"]["quarantine-full"]
-
-
-def test_verify_reports_mail_on_older_nodes_as_unchecked(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    send = Stream.send
-
-    def send_as_0_2(stream: Stream, value: Any, *more: Any, **named: Any) -> None:
-        if value not in (b"intact", b"damaged", b"absent"):
-            send(stream, value, *more, **named)
-
-    monkeypatch.setattr(Stream, "send", send_as_0_2)
-    code, mail = site.verify()
-    assert code == 0
-    assert [mail["hosts"][name] for name in site.names] == [{"intact": 3}, {"unchecked": 3}, {"unchecked": 3}]

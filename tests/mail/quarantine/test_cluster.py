@@ -152,7 +152,7 @@ def gateways(server: SmtpServer, tmp_path: Path) -> Iterator[ServedCluster]:
     class LocalGateway(Gateway):
         smtp = f"127.0.0.1:{server.port}"
 
-    with ServedCluster(tmp_path, 3, LocalGateway, lab=True) as cluster:
+    with ServedCluster(tmp_path, 3, LocalGateway) as cluster:
         for _ in range(2):
             cluster.grow()
         eventually(cluster.settled, SECONDS, "they agree")

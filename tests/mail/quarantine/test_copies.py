@@ -44,8 +44,8 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
 
 
 def store(node: Node) -> MessageStore:
-    assert node.keeper is not None
-    return node.keeper.store
+    assert node._mail.quarantine.held_mail is not None
+    return node._mail.quarantine.held_mail.store
 
 
 def envelope() -> Envelope:
@@ -55,8 +55,8 @@ def envelope() -> Envelope:
 
 
 def hold(node: Node, subject: str, body: bytes = b"") -> str:
-    assert node.keeper is not None
-    return node.keeper.hold(envelope(), f"Subject: {subject}\r\n\r\n".encode() + body + b"\r\n")
+    assert node._mail.quarantine.held_mail is not None
+    return node._mail.quarantine.held_mail.hold(envelope(), f"Subject: {subject}\r\n\r\n".encode() + body + b"\r\n")
 
 
 def files(node: Node) -> list[str]:
@@ -140,14 +140,14 @@ def test_member_with_a_full_quarantine_reads_messages_from_a_peer(cluster: Clust
     cluster.start(1, quarantine=None)
     cluster.stop(2)
     small = cluster.start(2, quarantine_size=1_000)
-    assert small.keeper is not None
+    assert small._mail.quarantine.held_mail is not None
     ident = hold(cluster[0], "large", b"x" * 2_000)
     eventually(lambda: "not copied" in small.status()["alarms"].get("quarantine-full", ""), what="the alarm")
     assert small.quarantine.headers(ident) == [("Subject", "large")]
     assert store(small).ids() == []
-    assert cluster[1].mesh.refusals.get("kind", 0) == 0
+    assert cluster[1]._mesh.refusals.get("kind", 0) == 0
 
-    with closing(small.mesh.open_stream(cluster[0].id, STREAM)) as stream:
+    with closing(small._mesh.open_stream(cluster[0].id, STREAM)) as stream:
         stream.send([["../node.json", 100], "nonsense", ["0" * 32, 100], [ident, 7]])
         assert [stream.receive() for _ in range(5)] == [b"", b"", b"", b"Subject", b""]
 
@@ -197,8 +197,8 @@ def test_replicating_a_new_message_does_not_rescan_old_ones(cluster: Cluster, mo
 
 def capture(node: Node, ident: str, lifetime: float) -> str:
     """Hold a message as `hold` does, but with this id and lifetime."""
-    assert node.keeper is not None
-    with node.keeper.copies.capturing(ident):
+    assert node._mail.quarantine.held_mail is not None
+    with node._mail.quarantine.held_mail.copies.capturing(ident):
         store(node).put(ident, b"x")
         about: dict[str, Any] = {"digest": hashlib.sha256(b"x").digest(), "size": 1, "reference": ident}
         return node.quarantine.capture(envelope(), id=ident, lifetime=lifetime, **about)
@@ -258,7 +258,7 @@ def test_restarted_node_deletes_messages_discarded_while_it_was_down(
 
 
 def test_message_file_is_not_deleted_while_a_duplicate_is_being_received(cluster: Cluster) -> None:
-    keeper = cluster[0].keeper
+    keeper = cluster[0]._mail.quarantine.held_mail
     assert keeper is not None
     repeated = hold(cluster[0], "repeated")
     failed = hold(cluster[0], "failed")
@@ -280,7 +280,10 @@ def test_replication_to_a_full_host_resumes_when_space_is_freed(cluster: Cluster
     first = hold(cluster[0], "first", b"x" * 600)
     wait_for_copies(cluster, first)
     second = hold(cluster[0], "second", b"x" * 600)
-    eventually(lambda: small.keeper and small.keeper.copies.trouble, what="the copy is refused")
+    eventually(
+        lambda: small._mail.quarantine.held_mail and small._mail.quarantine.held_mail.copies.problem,
+        what="the copy is refused",
+    )
     cluster[0].quarantine.discard(first)
     wait_for_copies(cluster, second)
 
@@ -288,7 +291,7 @@ def test_replication_to_a_full_host_resumes_when_space_is_freed(cluster: Cluster
 def test_host_resumes_copying_when_disk_space_is_freed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """It used to wait for the next survey, which can be ten minutes away."""
     wait_until_ready(*cluster)
-    keeper = cluster[2].keeper
+    keeper = cluster[2]._mail.quarantine.held_mail
     assert keeper is not None
     disk_usage = shutil.disk_usage
 
@@ -298,7 +301,7 @@ def test_host_resumes_copying_when_disk_space_is_freed(cluster: Cluster, monkeyp
     with monkeypatch.context() as full:
         full.setattr(shutil, "disk_usage", usage)
         ident = hold(cluster[0], "while it is full")
-        eventually(lambda: keeper.copies.trouble, what="the copy is refused")
+        eventually(lambda: keeper.copies.problem, what="the copy is refused")
     wait_for_copies(cluster, ident)
 
 
@@ -340,9 +343,12 @@ def test_restarted_host_is_not_ready_without_a_quorum(cluster: Cluster) -> None:
     for number in range(3):
         cluster.stop(number)
     node = cluster.start(0, ready_seconds=0)
-    assert node.keeper is not None
-    eventually(lambda: node.keeper and node.keeper.copies._next_survey, what="a survey without a quorum")
-    assert node.keeper.unready_reason() == "the held messages are not counted yet"
+    assert node._mail.quarantine.held_mail is not None
+    eventually(
+        lambda: node._mail.quarantine.held_mail and node._mail.quarantine.held_mail.copies._next_survey,
+        what="a survey without a quorum",
+    )
+    assert node._mail.quarantine.held_mail.unready_reason() == "the held messages are not counted yet"
     assert node.status()["quarantine"]["to_fetch"] is None
     cluster.start(1)
     wait_until_ready(node)
@@ -351,7 +357,7 @@ def test_restarted_host_is_not_ready_without_a_quorum(cluster: Cluster) -> None:
 
 def test_hosts_stay_ready_while_a_new_message_is_replicated(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     wait_until_ready(*cluster)
-    keepers = [node.keeper for node in cluster if node.keeper]
+    keepers = [node._mail.quarantine.held_mail for node in cluster if node._mail.quarantine.held_mail]
 
     def stay_ready() -> bool:
         assert [each.unready_reason() for each in keepers] == [None, None, None]
@@ -412,10 +418,16 @@ def test_new_node_is_not_ready_until_it_has_fetched_existing_mail(
         cluster.stop(0)
     cluster.stop(1)
     node = cluster.start(1)
-    assert node.keeper is not None
+    assert node._mail.quarantine.held_mail is not None
     if is_older:
-        eventually(lambda: node.keeper and node.keeper.copies._has_counted and not node.keeper.copies._wanted)
-        assert node.keeper.unready_reason() == "held messages left to fetch: 1"
+        eventually(
+            lambda: (
+                node._mail.quarantine.held_mail
+                and node._mail.quarantine.held_mail.copies._has_counted
+                and not node._mail.quarantine.held_mail.copies._wanted
+            )
+        )
+        assert node._mail.quarantine.held_mail.unready_reason() == "held messages left to fetch: 1"
     else:
         wait_until_ready(node, cluster[2])
         assert f"held messages on no linked member: 1, such as {ident}" in copies_alarm(node)
@@ -460,7 +472,7 @@ def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
 def test_replicas_on_a_peer_are_reconfirmed_after_it_restarts(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    keeper = cluster[0].keeper
+    keeper = cluster[0]._mail.quarantine.held_mail
     assert keeper is not None
     cluster.stop(2)
     ids = [hold(cluster[0], f"mail {number}") for number in range(3)]

@@ -120,7 +120,7 @@ def test_only_invalid_or_oversized_mail_is_rejected_permanently(host: Host, monk
 def test_full_quarantine_defers_mail_and_raises_an_alarm(host: Host) -> None:
     host.start(quarantine_size=len(MESSAGE) * 3 // 2)
     ident = host.hold()
-    assert host.keeper.troubles() == {}, "a retry needs no room"
+    assert host.keeper.alarms() == {}, "a retry needs no room"
     assert host.hold() == ident, "a retry needs no room"
     with host.lmtp() as client:
         assert send(client, MESSAGE, "<b@example.net>") == ["451 4.3.0 temporary failure, try again later"] * 2
@@ -128,9 +128,9 @@ def test_full_quarantine_defers_mail_and_raises_an_alarm(host: Host) -> None:
     host.node.quarantine.discard(ident)  # A record without its file would raise another alarm.
     host.keeper.store.remove(ident, written_before=time.time() + 1)
     host.hold(MESSAGE, "<b@example.net>")
-    assert host.keeper.troubles() == {}
+    assert host.keeper.alarms() == {}
     host.start(quarantine_size=len(MESSAGE) + 1)
-    assert list(host.keeper.troubles()) == ["quarantine-full"], "it begins before mail is deferred"
+    assert list(host.keeper.alarms()) == ["quarantine-full"], "it begins before mail is deferred"
 
 
 @pytest.mark.slow
@@ -173,18 +173,20 @@ def test_failed_release_prints_a_helpful_error(host: Host, monkeypatch: pytest.M
     done = run(host.path, "quarantine", "release", ident, "1")
     assert done.returncode == OutcomeUnknown.exit_code
     assert "its log" in done.stderr
-    monkeypatch.setattr("raftcluster.server.client.Client.call", failing(OutcomeUnknown("late", remedy="see status")))
+    monkeypatch.setattr(
+        "raftcluster.calls.node_client.NodeClient.call", failing(OutcomeUnknown("late", remedy="see status"))
+    )
     assert f"quarantine show {ident}" in run(host.path, "quarantine", "release", ident, "2").stderr
 
 
 def test_alarm_is_raised_when_a_released_message_loops_back_to_the_quarantine(host: Host) -> None:
     received = f"Received: from {HELO} (localhost [%s])\r\n".encode()
     host.hold(MESSAGE.replace(b"To:", received % b"127.0.0.1" + b"To:"))
-    assert host.keeper.troubles() == {}, "only the line of our Postfix counts"
+    assert host.keeper.alarms() == {}, "only the line of our Postfix counts"
     ident = host.hold(received % b"127.0.0.1" + MESSAGE)
-    assert ident in host.keeper.troubles()["quarantine-loop"]
+    assert ident in host.keeper.alarms()["quarantine-loop"]
     host.node.quarantine.release(ident, 1)
-    assert host.keeper.troubles() == {}
+    assert host.keeper.alarms() == {}
     assert host.server.taken[0].commands[0] == f"ehlo {HELO}".encode()
 
 
@@ -212,12 +214,14 @@ def test_quarantine_is_unavailable_without_a_quorum(tmp_path: Path, monkeypatch:
         cluster.stop(leader)
         eventually(lambda: node.status()["leader"] is None, what="the quorum is lost")
         monkeypatch.setattr(held_mail, "QUARANTINE_CAPTURE_SECONDS", 0.1)
-        assert node.keeper is not None
-        with smtplib.LMTP(*node.keeper.receiver.address, local_hostname="mx1", timeout=60) as client:
+        assert node._mail.quarantine.held_mail is not None
+        with smtplib.LMTP(
+            *node._mail.quarantine.held_mail.receiver.address, local_hostname="mx1", timeout=60
+        ) as client:
             client.ehlo()
             assert [each[:3] for each in send(client)] == ["451", "451"]
         with pytest.raises(Unavailable, match="no quorum"):
-            node.quarantine.release(*node.keeper.store.ids(), 1, deadline=1.0)
+            node.quarantine.release(*node._mail.quarantine.held_mail.store.ids(), 1, deadline=1.0)
 
 
 def test_store_rejects_messages_when_disk_space_is_low(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

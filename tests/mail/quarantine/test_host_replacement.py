@@ -15,7 +15,7 @@ from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host, inviter
 from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.mail.quarantine.roster_hosts import NAMES, Hosts
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -55,7 +55,7 @@ class ThrottledLink:
     def allow(self, messages: int) -> None:
         self._allowed.release(messages)
 
-    def _pass(self, stream: Stream, size: int) -> bytes:
+    def _pass(self, stream: TlsStream, size: int) -> bytes:
         is_question = size == 1
         if not is_question and not self._allowed.acquire(timeout=0.1):
             raise Unavailable("the line is too slow")
@@ -86,7 +86,7 @@ def replace(hosts: Hosts, name: str, link: ThrottledLink) -> None:
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_no_message_is_lost_when_each_host_is_wiped_in_turn(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
-    keeper = hosts.node("mx1").keeper
+    keeper = hosts.node("mx1")._mail.quarantine.held_mail
     assert keeper is not None
     envelope = Envelope("a@example.net")
     envelope.rcpt("b@example.org")

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import raftcluster
 from raftcluster import Service
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from tests.mail.quarantine.single_host import Host, send
@@ -50,8 +51,10 @@ def test_held_mail_can_be_listed_and_inspected(host: Host) -> None:
 @pytest.mark.slow
 def test_header_search_finds_mail_quarantined_by_another_host(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, quarantine=("127.0.0.1", 0)) as cluster:
-        assert cluster[0].keeper is not None
-        with smtplib.LMTP(*cluster[0].keeper.receiver.address, local_hostname="mx1", timeout=60) as client:
+        assert cluster[0]._mail.quarantine.held_mail is not None
+        with smtplib.LMTP(
+            *cluster[0]._mail.quarantine.held_mail.receiver.address, local_hostname="mx1", timeout=60
+        ) as client:
             client.ehlo()
             ident = send(client, INVOICE)[0].split()[-1]
 
@@ -69,14 +72,17 @@ def test_subjects_are_searchable_on_a_node_with_quarantine_disabled(host: Host) 
     with Service(host.path, policy=None, ready_seconds=60, nameservers="none"):
         assert host.listed("--subject", "facture", "--recipient", "dora@example.org") == [ident]
         done = run(host.path, "quarantine", "list", "--sender", "billing@supplier.example")
-    assert "not searched, because this host does not have them: 1." in done.stderr
+    assert "not searched, because this host does not have them: 1" in done.stderr
+    assert done.returncode == 12
 
 
-def test_release_command_warns_if_the_message_contains_malware(host: Host) -> None:
+@pytest.mark.parametrize("options", [[], ["--again"], ["--alone"]])
+def test_release_command_delivers_malware_only_on_request(host: Host, options: list[str]) -> None:
     infected = host.hold(INVOICE)
     clean = host.hold(b"Subject: Lunch\r\n\r\nBody\r\n")
-    warned = run(host.path, "quarantine", "release", infected, "1")
-    assert "malware" in warned.stderr
-    assert "handed to Postfix" in warned.stdout
-    assert "malware" not in run(host.path, "quarantine", "release", infected, "1", "--again", "--malware").stderr
+    refused = run(host.path, "quarantine", "release", infected, "1", "--json", *options)
+    assert json.loads(refused.stdout)["error"]["code"] == "quarantine-malware"
+    recipient = raftcluster.Client(host.path).quarantine.show(infected)["recipients"][0]
+    assert (recipient["state"], recipient["claims"]) == ("held", 0)
+    assert "handed to Postfix" in run(host.path, "quarantine", "release", infected, "1", "--malware", *options).stdout
     assert "malware" not in run(host.path, "quarantine", "release", clean, "1").stderr

@@ -46,7 +46,7 @@ def hold(hosts: Hosts) -> str:
     envelope = Envelope("a@example.net")
     for name in ("ann", "bob", "cleo"):
         envelope.rcpt(f"{name}@example.org")
-    keepers = [hosts.node(name).keeper for name in hosts.names]
+    keepers = [hosts.node(name)._mail.quarantine.held_mail for name in hosts.names]
     assert keepers[0] is not None
     ident = keepers[0].hold(envelope, b"Subject: urgent\r\n\r\nbody\r\n")
     eventually(lambda: all(each and ident in each.store for each in keepers), what="both hosts have the message")
@@ -165,7 +165,7 @@ def test_release_without_a_quorum_is_recorded_after_recovery(hosts: Hosts, monke
     monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)
     hosts.fail("mx2")
     hosts.node("mx1").quarantine.release_alone(ident, 1)
-    eventually(lambda: not hosts.node("mx1").mesh.links(), what="the link has ended")
+    eventually(lambda: not hosts.node("mx1")._mesh.links(), what="the link has ended")
     assert "raftcluster recover" in run(path, "members", "remove", "mx2").stderr
     hosts.fail("mx1")
     recovered = run(path, "recover", "--confirm", "mail")

@@ -36,7 +36,7 @@ def set_aside(node: Node) -> set[bytes]:
     searcher = node._mail_extensions("quarantine").quarantine._former_mail
     assert searcher is not None
     eventually(lambda: searcher._next_comparison, what="the files were compared")
-    return {file.read_bytes() for file in node.directory.path.glob("quarantine-former/*.eml")}
+    return {file.read_bytes() for file in node._directory.path.glob("quarantine-former/*.eml")}
 
 
 def defer(node: Node, content: bytes) -> None:
@@ -46,7 +46,7 @@ def defer(node: Node, content: bytes) -> None:
         raise Unavailable("there is no quorum")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(node.quarantine, "show", fail)
+        patch.setattr("raftcluster.mail.quarantine.held_mail.read_message", fail)
         with pytest.raises(Unavailable):
             hold(node, content)
 
@@ -110,7 +110,7 @@ def test_restore_does_not_lose_mail_accepted_after_the_backup(
     deferred, retried, repeated = map(message, ("deferred", "retried", "repeated"))
     raftcluster.init(old, cluster="mail", node="mx1", listen=address())
     with Node.open(old, **HOLDING) as node:
-        node.backup(tmp_path / "backup")
+        node.backup(tmp_path / "backup", with_mail=False)
         defer(node, deferred)
         defer(node, retried)
         hold(node, retried)
@@ -124,7 +124,7 @@ def test_restore_does_not_lose_mail_accepted_after_the_backup(
     with ExitStack() as running:
         node = running.enter_context(Node.open(new, **HOLDING))
         if way == "rejoined":
-            raftcluster.rejoin(old, address=node.mesh.address, token=str(node.members.invite("mx2")), node="mx2")
+            raftcluster.rejoin(old, address=node._mesh.address, token=str(node.members.invite("mx2")), node="mx2")
             node = running.enter_context(Node.open(old, **HOLDING))
             assert set_aside(node) == {retried, repeated}
         else:
@@ -144,7 +144,7 @@ def test_restore_preserves_mail_accepted_on_a_retry_after_the_backup(tmp_path: P
         defer(node, retried)
         wait_for_later_times(node, tmp_path / "probe")
         newer = hold(node, message("newer"))
-        node.backup(tmp_path / "backup")
+        node.backup(tmp_path / "backup", with_mail=False)
         wait_for_later_times(node, tmp_path / "probe")
         ident = hold(node, retried)
         assert {each.id for each in node.quarantine.list().messages} == {discarded, ident, newer}
@@ -158,7 +158,7 @@ def test_restore_preserves_mail_accepted_on_a_retry_after_the_backup(tmp_path: P
     with ExitStack() as running:
         node = running.enter_context(Node.open(new, **HOLDING))
         if way == "rejoined":
-            raftcluster.rejoin(old, address=node.mesh.address, token=str(node.members.invite("mx2")), node="mx2")
+            raftcluster.rejoin(old, address=node._mesh.address, token=str(node.members.invite("mx2")), node="mx2")
             node = running.enter_context(Node.open(old, **HOLDING))
         assert set_aside(node) == {retried}
         eventually(lambda: "quarantine-former" in node.status()["alarms"])

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import Incomplete, Rejected
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.audit import QuarantineTrail
@@ -28,13 +28,12 @@ INFECTED = b"X-Virus-Status: Infected (Eicar-Signature)\r\n" + PLAIN
 
 
 class WatchedQuarantine:
-    """A quarantine on one host, with the features that it has asked for and the deliveries that it has made."""
+    """A quarantine on one host, with the deliveries that it has made."""
 
     def __init__(self) -> None:
         self.host = LocalHost([QuarantineMachine()])
-        self.features: list[str] = []
         self.delivered: list[str] = []
-        self.quarantine = Quarantine(self.host, self.features.append)
+        self.quarantine = Quarantine(self.host)
         messages = {"plain": PLAIN, "infected": INFECTED}
         self.quarantine.attach(b"k" * 32, lambda reference: io.BytesIO(messages[reference]), self._deliver)
 
@@ -81,7 +80,6 @@ def site() -> WatchedQuarantine:
 def test_settings_changes_are_audited_and_can_be_reverted(site: WatchedQuarantine) -> None:
     site.hold()
     assert site.quarantine.settings() == (30 * 86_400, 100_000, "wait")
-    assert site.features == []
     site.quarantine.configure({"retention": "2w", "messages": 1_000_000, "when_full": "EVICT"})
     assert site.quarantine.settings() == (14 * 86_400, 1_000_000, "evict")
     assert site.quarantine.usage()["bytes_limit"] > 1_000_000 * site.quarantine.usage()["bytes"]
@@ -111,7 +109,6 @@ def test_settings_changes_are_audited_and_can_be_reverted(site: WatchedQuarantin
 def test_rejected_setting_does_not_wait_for_a_feature(site: WatchedQuarantine, changes: dict[str, Any]) -> None:
     with pytest.raises(Rejected, match="give"):
         site.quarantine.configure(changes)
-    assert site.features == []
 
 
 def test_changing_retention_updates_the_expiry_of_existing_mail(site: WatchedQuarantine) -> None:
@@ -129,6 +126,16 @@ def test_changing_retention_updates_the_expiry_of_existing_mail(site: WatchedQua
     site.pass_time(7 * DAY - 1)
     assert site.held() == [own_lifetime, young]
     site.pass_time(1)
+    assert site.held() == [own_lifetime]
+
+
+@pytest.mark.parametrize("days", [29, 30, 31])
+def test_shorter_retention_spares_an_explicit_lifetime(site: WatchedQuarantine, days: int) -> None:
+    site.hold(lifetime=None)
+    own_lifetime = site.hold(lifetime=days * 86_400)
+    site.quarantine.configure({"retention": "7d"})
+    site.pass_time()
+    site.pass_time(8 * DAY)
     assert site.held() == [own_lifetime]
 
 
@@ -239,7 +246,9 @@ def test_excess_mail_is_evicted_after_the_limit_is_lowered(site: WatchedQuaranti
 def test_bulk_discard_skips_messages_being_released(site: WatchedQuarantine) -> None:
     ids = [site.hold() for _ in range(252)]
     site.claim(ids[0])
-    assert site.quarantine.discard_many([*ids, ids[-1], "0" * 32]) == (251, [ids[0]])
+    with pytest.raises(Incomplete, match=ids[0]) as caught:
+        site.quarantine.discard_many([*ids, ids[-1], "0" * 32])
+    assert caught.value.result == (251, [ids[0]])
     assert site.held() == [ids[0]]
     assert site.audited()[:3] == [
         ("discarded", ids[251]),
@@ -269,9 +278,11 @@ def test_bulk_operations_do_not_match_partial_addresses(site: WatchedQuarantine)
 def test_bulk_release_filters_by_recipient_and_skips_malware(site: WatchedQuarantine) -> None:
     shared = site.hold("a@example.net", "gone@example.org", BOB, ANN)
     infected = site.hold(message=INFECTED)
-    outcomes = site.quarantine.release_many([shared, infected, "0" * 32], recipient=ANN)
-    assert [each.outcome for each in outcomes] == ["delivered", "malware", "failed"]
+    with pytest.raises(Incomplete, match="2 of 3 releases") as caught:
+        site.quarantine.release_many([shared, infected, "0" * 32], recipient=ANN)
+    assert [each.outcome for each in caught.value.result] == ["delivered", "malware", "failed"]
     assert site.delivered == [ANN]
-    outcomes = site.quarantine.release_many([shared, infected], malware=True)
-    assert [each.outcome for each in outcomes] == ["failed", "delivered", "delivered"]
+    with pytest.raises(Incomplete, match="1 of 3 releases") as caught:
+        site.quarantine.release_many([shared, infected], malware=True)
+    assert [each.outcome for each in caught.value.result] == ["failed", "delivered", "delivered"]
     assert site.delivered == [ANN, BOB, ANN]

@@ -60,7 +60,7 @@ class DeskSite:
         self._postfix = []
         self._routes = []
         for node in cluster:
-            extensions: dict[str, Any] = {extension.name: extension for extension in node.extensions}
+            extensions: dict[str, Any] = {extension.name: extension for extension in node._extensions}
             policy = extensions["policy"]
             policy.settings = PolicySettings("inet:127.0.0.1:0", PATIENCE_SECONDS)
             running.enter_context(policy.serving(lambda: None))
@@ -88,7 +88,7 @@ class DeskSite:
             self.cluster[at].propose("greylist", ["sweep"])
 
     def now(self, at: int = 0) -> int:
-        return self.cluster[at].query("greylist", lambda _, now: now)
+        return self.cluster[at].query("greylist", lambda _, now: now, consistency="local")
 
     def explain(self, attempt: Attempt, at: int = 0) -> dict[str, Any]:
         client, name, sender, recipient = attempt

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from raftcluster import Mail
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, Unavailable
 from raftcluster.mail.desk.log_reference import LogReference
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.maillog import api as maillog_api
@@ -325,7 +325,7 @@ def test_help_desk_approval_with_a_forged_key_is_rejected(site: DeskSite) -> Non
     ]:
         with pytest.raises(Rejected, match="no longer waiting"):
             click(mail, reference)
-    with pytest.raises(Rejected, match="log of gone cannot be read"):
+    with pytest.raises(Unavailable, match="log of gone cannot be read"):
         click(MAIL, deferral._replace(host="gone"))
     assert site.greylist.lists.revision() == revision
     click(MAIL, deferral)

@@ -116,19 +116,16 @@ with raftcluster.Node.open("data", machines=[Messages()]) as node:
 
 
 def two_limits(released: Path) -> dict[str, str]:
-    part = "class Messages("
-    sources = guide_blocks(released)
-    if not any(part in source for source in sources):  # Since release 0.9, the guide refers to the docstring.
-        imports = "from raftcluster.objects import RateLimit, command\n"
-        sources = {imports + source for source in docstring_blocks(released / "raftcluster/objects/rate_limit.py")}
-    return {"main.py": only_block(sources, part) + WITH_MESSAGES}
+    imports = "from raftcluster.objects import RateLimit, command\n"
+    sources = docstring_blocks(released / "raftcluster/objects/rate_limit.py")
+    return {"main.py": imports + only_block(sources, "class Messages(") + WITH_MESSAGES}
 
 
-def product(part: str, released: Path) -> dict[str, str]:
-    """Return the block that creates the product's node, and the block with `part`, which opens that node."""
+def product(released: Path) -> dict[str, str]:
+    """Return the block that creates the product's node, and the block that opens that node."""
     creation = blocks(released, "PRODUCT = ")
     constants, _, _ = creation.partition("raftcluster.init(")
-    return {"create.py": creation, "main.py": constants + blocks(released, part)}
+    return {"create.py": creation, "main.py": constants + blocks(released, "member.role)")}
 
 
 def use_product(computer: Computer) -> list[str]:
@@ -150,7 +147,7 @@ import raftcluster
 
 raftcluster.init("/var/lib/jobs", cluster="jobs", node="app1.example.org", listen=("0.0.0.0", 9777), mail=False)
 """
-"""The manual's program needs an existing data directory. Up to release 0.8.1, another page had this call."""
+"""The manual's program needs an existing data directory."""
 
 OVERDUE = """
 import raftcluster
@@ -160,19 +157,6 @@ with raftcluster.Node.open("/var/lib/jobs", extensions=[Watchdog]) as node:
     print(list(Jobs(node).overdue()))
 """
 """The manual's program prints nothing, so this prints the jobs that have become late since its last run."""
-
-
-def web_application(released: Path) -> dict[str, str]:
-    return {
-        "visits.py": blocks(released, 'class Visits(Counter, name="visits"): ...'),
-        "run_node.py": blocks(released, 'Service("data", machines=[Visits()]'),
-        "shop.py": blocks(released, "def application("),
-        "main.py": "import shop\nprint(shop.application({}, lambda *_: None)[0].decode(), end='')",
-    }
-
-
-def visit(computer: Computer) -> list[str]:
-    return [computer.start("python run_node.py").line(SECONDS), *run_main(computer)]
 
 
 def tutorial(released: Path) -> dict[str, str]:
@@ -242,15 +226,9 @@ _ONE_OF_TWO = ["action=DUNNO", "action=450 4.7.1 Too many recipients in the last
 PROGRAMS = {
     "single-node": Program(single_node, run_main, [["1"], ["2"], ["3"], ["4"]]),
     "objects": Program(objects, run_main, [["90 [] []"]] + [_LEFT_BY_OBJECTS] * 3),
-    "two-limits": Program(two_limits, run_main, [["refused", "5 5"]] * 4, added_after="0.6.0"),
-    "product": Program(partial(product, "member.role)"), use_product, [["app1.example.org voter"]] * 4),
-    "product-leader": Program(
-        partial(product, "node.on_leader("), use_product, [["app1.example.org"]] * 4, dropped_after="0.8.1"
-    ),
+    "two-limits": Program(two_limits, run_main, [["refused", "5 5"]] * 4),
+    "product": Program(product, use_product, [["app1.example.org voter"]] * 4),
     "watchdog": Program(watchdog, use_product, [["[]"]] + [["['backup']"]] * 3),
-    "web-application": Program(
-        web_application, visit, [["ready", f"hello, visitor {n}"] for n in (1, 2, 3, 4)], dropped_after="0.8.1"
-    ),
     "tutorial": Program(tutorial, type_into_three_hosts, [["ready", "ready", "ready", "70", "40", "10"]] * 4),
     "groups": Program(
         partial(example, "groups.py"), add_to_group, [["day0"], ["day0"], ["day0", "day7"], ["day0", "day372", "day7"]]

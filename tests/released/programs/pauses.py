@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
 from tests.chaos.nodes import clock_variables
-from tests.released.releases import after, environment
+from tests.released.releases import environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import free_ports
@@ -70,27 +70,9 @@ class Program(NamedTuple):
     use: Callable[[Computer], list[str]]
     """It uses the program once, and returns the output."""
     printed: list[list[str]]
-    """The output after each of `PAUSES`, under the first release that had the program."""
-    added_after: str = "0.2.0"
-    """The last release before the program's first one."""
-    dropped_after: str | None = None
-    """The last release that has the program, or None if this checkout still has it."""
-
-    @property
-    def releases(self) -> tuple[str, ...]:
-        """The releases that have the program, oldest first."""
-        too_new = after(self.dropped_after) if self.dropped_after else ()
-        return tuple(release for release in after(self.added_after) if release not in too_new)
-
-
-def distinct(program: Program, installed: Mapping[str, Path]) -> Iterator[str]:
-    """Yield each release whose text of the program no earlier release had."""
-    seen = []
-    for release in program.releases:
-        files = program.files(installed[release])
-        if files not in seen:
-            seen.append(files)
-            yield release
+    """The output after each of `PAUSES`, under the newest release."""
+    new_after: str | None = None
+    """For a program that is not released yet, the newest release at the time when it was added."""
 
 
 def assert_same_output(program: Program, released: Path, folder: Path, library: Path = ROOT) -> None:

@@ -10,13 +10,14 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from raftcluster.codec import Value
-from raftcluster.notifications.machine import NotificationPage
+from raftcluster.notifications.machine import SEVERITIES, NotificationPage
 
 
 class _Item(NamedTuple):
     text: str
     key: str
     expires: int
+    severity: str
 
 
 class NotificationChecker:
@@ -38,14 +39,17 @@ class NotificationChecker:
 
     # ---- what is committed
 
-    def on_commit(self, command: Value, result: list[Any], stamp: int) -> None:
-        """Check the `result` of a `command` that was committed at `stamp`."""
+    def on_commit(self, command: Value, result: list[Any], stamp: int, *, escalates: bool = True) -> None:
+        """Check the `result` of a `command` that was committed at `stamp`.
+
+        With `escalates`, a higher severity must make a new notification under an open key.
+        """
         if result[0] != 0:
             self._refused(command, result, stamp)
             return
         match command:
-            case ["publish", _, text, key, _, ttl, _]:
-                self._publish(text, key, ttl, result[1], stamp)
+            case ["publish", severity, text, key, _, ttl, _]:
+                self._publish(_Item(text, key, stamp + ttl, severity), result[1], stamp, escalates)
             case ["acknowledge", position, author, _]:
                 self._acknowledge(position, author, result[1], stamp)
             case ["advance" | "seek" as how, consumer, position]:
@@ -66,10 +70,13 @@ class NotificationChecker:
         for position in [p for p, item in self.items.items() if item.expires <= stamp]:
             self._forget(position)
 
-    def _publish(self, text: str, key: str, ttl: int, returned: list[Any], stamp: int) -> None:
+    def _publish(self, item: _Item, returned: list[Any], stamp: int, escalates: bool) -> None:
+        text, key, _, severity = item
         position, new = returned
         known = self._open.get(key) if key else None
         if known is not None and self.items[known].expires <= stamp:
+            known = None
+        if escalates and known and SEVERITIES.index(severity) > SEVERITIES.index(self.items[known].severity):
             known = None
         if text in self._texts:
             self._violate("notifications", f"{text!r} is published at {position} and at {self._texts[text]}")
@@ -83,7 +90,7 @@ class NotificationChecker:
         if position != self._last + 1:
             self._violate("notifications", f"position {position} follows {self._last}")
         self._last = position
-        self.items[position] = _Item(text, key, stamp + ttl)
+        self.items[position] = item
         self.published += 1
         if key:
             self._open[key] = position

@@ -34,7 +34,6 @@ let search = new AbortController();
 
 const moment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
 const exactMoment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
-const clientKind = (mail) => mail.client_kind ?? "unknown"; // A node of an older release does not say.
 const isBot = (mail) => mail.client_kind === "bot";
 const failsSpf = ({ spf }) => spf === "fail" || spf === "softfail";
 const isBroken = (error) => error instanceof TypeError || error instanceof SyntaxError;
@@ -176,7 +175,7 @@ function waitingRow(mail) {
     ["Sender", envelopeSender(mail)],
     ["To", mail.recipient],
   ];
-  const outcome = mail.outcome ?? (mail.passed ? "Passed greylisting" : "Waiting"); // An older release does not say.
+  const { outcome } = mail;
   const isOverdue = !mail.passed && mail.advice;
   // Green would suggest that passed mail has arrived, and greylisting does not know that.
   const shown = { ...mail, is_done: mail.is_done && !mail.passed, state: mail.state === outcome ? "" : mail.state };
@@ -193,7 +192,7 @@ function waitingRow(mail) {
     heading: html("h3", { class: isOverdue ? "warning" : "" }, mark, forged, outcome),
     addresses,
     facts: [attemptTable(mail), ...spfNotes(mail)],
-    caution: clientKind(mail) === "server" && !mail.has_unrelated_clients && !failsSpf(mail) ? "" : caution,
+    caution: mail.client_kind === "server" && !mail.has_unrelated_clients && !failsSpf(mail) ? "" : caution,
     request: mail.state ? null : ["let-through", { key: mail.key }],
     more: mail.advice ? html("p", { class: "advice" }, mail.advice) : "",
   });
@@ -207,11 +206,10 @@ function spfNotes({ history = [] }) {
 }
 
 function attemptTable(mail) {
-  // A node of an older release gives only the time of the last attempt.
-  const history = mail.history ?? [{ time: mail.time, answer: mail.passed ? "Passed" : "Deferred" }];
+  const { history } = mail;
   const rows = history.map(({ time, host, client, client_name: name, sender, spf, answer }) => {
     const shownName = name === "unknown" ? "no name" : name || "name not known";
-    const address = host ? client : `network ${client ?? mail.network}`;
+    const address = host ? client : `network ${client}`;
     const origin = [html("bdi", {}, shownName), " ", html("span", {}, address)];
     if (spf) origin.push(" ", html("b", { class: failsSpf({ spf }) ? "critical" : "" }, `SPF\u00a0${spf}`));
     if (sender && sender !== mail.logged_sender) origin.push(html("small", {}, "as ", html("bdi", {}, sender)));
@@ -294,7 +292,7 @@ function showMails(list, mails) {
   const rows = (some) => some.map((each) => (each.element ??= LISTS[list].makeRow(each)));
   if (list === "held") return place(byId("held-mails"), rows(mails));
   for (const kind of CLIENT_KINDS)
-    place(byId(`waiting-${kind}`), rows(mails.filter((each) => clientKind(each) === kind)));
+    place(byId(`waiting-${kind}`), rows(mails.filter((each) => each.client_kind === kind)));
   show("waiting-bot-count", `${count(mails.filter(isBot).length, "mail")} from likely spam bots`);
 }
 
@@ -316,12 +314,10 @@ function summary(terms, mails, isComplete) {
 }
 
 // A row replaces the earlier one about its mail, and one without addresses withdraws it. An unchanged row is ignored, so
-// that a click's outcome stays. A node of an older release gives its rows in any order, so of those the latest counts.
+// that a click's outcome stays.
 function merge({ found }, mail) {
-  const known = found.get(mail.mail);
   const text = JSON.stringify(mail);
-  if (!known || (text !== known.text && (mail.outcome || mail.time >= known.time)))
-    found.set(mail.mail, { ...mail, text });
+  if (text !== found.get(mail.mail)?.text) found.set(mail.mail, { ...mail, text });
 }
 
 // Returns the sentences that say what a search has left out so far.
@@ -358,7 +354,7 @@ async function find(list, terms, signal, state) {
       for (const each of part.mails) merge(state, each);
       state.after = part.next;
       state.unread += part.unread;
-      for (const name of part.without_log ?? []) state.withoutLog.add(name); // A node of an older release does not say.
+      for (const name of part.without_log) state.withoutLog.add(name);
       show(`${list}-gaps`, gaps(list, state).join(" "));
       showMails(list, mails());
       if (list === "waiting") {

@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.dns import blocklists
 from raftcluster.mail.greylist.dns.nameservers import Nameservers, Server
@@ -25,7 +25,7 @@ DNS_PROBE_SECONDS: Final = 5.0
 """Minimum interval between tests of the name servers, and between the extra tests of a skipped blocklist."""
 
 
-log = get_logger("raftcluster.greylist")
+log = get_queued_logger("raftcluster.greylist")
 
 _REFUSED: Final = "refuses this node's queries with {} (use your own resolver, and stay within the list's quota)"
 _SILENT: Final = "does not answer (check the setting dnsbl, and that the list serves this node's resolver)"
@@ -34,7 +34,7 @@ _LISTS_LOOPBACK: Final = "lists 127.0.0.1, which no list may (correct it, or rem
 
 
 class Probes:
-    """Tests name servers and blocklists. Runs on the resolver's loop, but any thread may call `troubles`."""
+    """Tests name servers and blocklists. Runs on the resolver's loop, but any thread may call `alarms`."""
 
     def __init__(self, nameservers: Nameservers) -> None:
         self.resolver = CachingResolver(nameservers, self.test_servers)
@@ -48,7 +48,7 @@ class Probes:
         # For each zone, when its last refusal expires, and the message for that refusal.
         self._refusals: dict[str, tuple[float, str]] = {}
 
-    def troubles(self, zones: Sequence[str]) -> dict[str, str]:
+    def alarms(self, zones: Sequence[str]) -> dict[str, str]:
         """Return the messages of the active DNS alarms, by alarm code."""
         if self.silence:
             remedy = "repair this host's resolver, or specify a working one with serve --nameserver"

@@ -17,8 +17,8 @@ from raftcluster.mail.greylist.dns.facts import DnsFacts
 from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.explain.dry_run import DryRun
 from raftcluster.mail.greylist.explain.explanation import as_exempt, as_undecided, explain
-from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.index import SILENT
+from raftcluster.mail.greylist.lists.indexer import ListIndexer
 from raftcluster.mail.greylist.local.clock import LocalClock
 from raftcluster.mail.greylist.local.decisions import LocalDecisions
 from raftcluster.mail.greylist.local.records import Own
@@ -48,7 +48,7 @@ class Explainer:
     host: Host
     gate: FeatureGate
     settings: KnownSettings
-    lists: GreylistLists
+    lists: ListIndexer
     allowed_clients: AllowedClients
     screen: Screen
     packer: Packer
@@ -56,7 +56,7 @@ class Explainer:
     dns: DnsChecks | None
     local: LocalDecisions | None
     clock: LocalClock
-    troubles: Callable[[], Mapping[str, str]]
+    alarms: Callable[[], Mapping[str, str]]
     """Callback that returns the messages of the active DNS alarms."""
     outage: Callable[[], Outage | None]
 
@@ -86,7 +86,7 @@ class Explainer:
         if remark:
             explanation["text"] += f"; not exempt: {remark}"
         if not dry_run.is_exempt_at_once or outcome == UNSUSPICIOUS:
-            explanation["text"] = "; ".join((explanation["text"], *self.troubles().values()))
+            explanation["text"] = "; ".join((explanation["text"], *self.alarms().values()))
         if is_cut_off and not isinstance(outcome, str):
             explanation["text"] += f"; this host has no quorum, so on_unavailable={settings.on_unavailable} applies"
         lists = SILENT if ruling.rule == ALLOWED and explanation["rule"] != ALLOWED else ruling.rule

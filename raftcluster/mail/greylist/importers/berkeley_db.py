@@ -70,7 +70,7 @@ def to_dump(files: list[Path]) -> Iterator[str]:
         remedy = "this needs libberkeleydb-perl; or specify the output of `db_dump`, with -r for a damaged database"
         command = ["perl", "-e", _DUMP, "--", *(file.name for file in files)]
         with output_of(command, str(files[0]), remedy, cwd=copy, **identity) as dump:
-            yield from text_lines(dump, files[0])
+            yield from text_lines(dump, files[0], "surrogateescape")
 
 
 def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[bytes, bytes]]:
@@ -99,4 +99,5 @@ def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterato
 
 
 def _from_printable(line: str) -> bytes:
-    return _ESCAPE.sub(lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1], 16)]), line.encode())
+    raw = line.encode(errors="surrogateescape")
+    return _ESCAPE.sub(lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1], 16)]), raw)

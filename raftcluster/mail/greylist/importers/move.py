@@ -20,20 +20,26 @@ from typing import TYPE_CHECKING, Final, TypedDict
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
+from raftcluster.internal.incomplete import incomplete, report_of
+from raftcluster.internal.private import internals
 from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.mail.greylist.importers import postgrey, rspamd, sqlgrey, triplet_csv
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.rows import InventoryRows
+from raftcluster.mail.greylist.importers.sources import check_text
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting, to_setting
 from raftcluster.mail.greylist.lists.rules import normal_pattern
 from raftcluster.mail.greylist.machine.clients import ClientRecord
 from raftcluster.mail.greylist.machine.record import HEAD
-from raftcluster.mail.greylist.machine.settings import NAMES, Settings
+from raftcluster.mail.greylist.machine.settings import NAMES, Settings, access_line_waits_of, waits_of
 from raftcluster.mail.greylist.records.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
 if TYPE_CHECKING:
+    from raftcluster.internal.private import HasInternals
     from raftcluster.mail.greylist.api import Greylist
+    from raftcluster.mail.greylist.records.api import RecordRows
+    from raftcluster.mail.greylist.records.remote import RemoteRecordRows
     from raftcluster.mail.greylist.remote import RemoteGreylist
 
 _MOVE_SHARE: Final = 0.4
@@ -95,13 +101,15 @@ def move_in(
         A dictionary that reports what was imported and what was skipped.
 
     Raises:
+        Incomplete: Items were skipped, and this is no dry run. All else was imported. The error's `result` is the
+            dictionary.
         Rejected: The predecessor is unknown, or a source cannot be read. Nothing was changed.
         Unavailable, OutcomeUnknown: The migration was interrupted. It is safe to retry.
     """
     found = _read(predecessor, [os.fspath(each) for each in sources], None if config is None else Path(config))
     move = _Move(greylist, found, dry_run, {"author": author, "reason": reason or f"moved in from {predecessor}"})
     before = move.settings
-    now = greylist.records.header()["time"]
+    now = _rows_of(greylist).header()["time"]
     if not keep_settings:
         move.take_settings()
     with _file_errors():
@@ -121,7 +129,7 @@ def move_in(
     if restriction:
         lines, notes = move_lines(predecessor, found.port, restriction)
         found.notes += notes
-    return {
+    report: dict[str, Value] = {
         "predecessor": predecessor,
         "dry_run": dry_run,
         "sources": found.sources,
@@ -143,10 +151,14 @@ def move_in(
         "notes": found.notes + _longer_waits(move.settings) + move.settings.warnings(),
         "main_cf": lines,
     }
+    if report["skipped"] and not dry_run:
+        text = f"some items of {predecessor} were not imported"
+        raise incomplete(report, text, subject=predecessor, remedy="the error's `result` lists them under `skipped`")
+    return report
 
 
 def _longer_waits(settings: Settings) -> list[str]:
-    if (waits := settings.access_line_waits()) == settings.waits():
+    if (waits := access_line_waits_of(settings)) == waits_of(settings):
         return []
     remedy = "`raftcluster greylist settings access_line_delay=0` turns this off"
     return [f"New clients on access lines (dsl, dynamic) wait {waits.delay // 1000} s here; {remedy}."]
@@ -161,6 +173,8 @@ def _read(predecessor: str, sources: list[str], config: Path | None) -> Inventor
         )
     with _file_errors():
         found = _READERS[predecessor](sources, config)
+    for path, _ in found.lists:  # They are imported last, when the records are already stored.
+        check_text(path)
     if not (found.triplets or found.inherited or found.clients):
         found.notes.insert(0, "No records were found: is this the database that is in use?")
     return found
@@ -187,6 +201,11 @@ def _put_throttled(put: Callable[..., list[int]], *arguments: Value) -> list[int
     counts = put(*arguments)
     time.sleep(rest_after(time.monotonic() - start, _MOVE_SHARE, _MAX_PAUSE_SECONDS))
     return counts
+
+
+def _rows_of(greylist: Greylist | RemoteGreylist) -> RecordRows | RemoteRecordRows:
+    records: HasInternals[RecordRows | RemoteRecordRows] = greylist.records
+    return internals(records)
 
 
 class _Move:
@@ -239,7 +258,7 @@ class _Move:
 
         Returns how many were skipped because an earlier `forget` covers them.
         """
-        api = self._greylist.records
+        api = _rows_of(self._greylist)
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighboring keys share pages of the table, and neighboring times share rows of the expiry index.
         records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
@@ -253,7 +272,7 @@ class _Move:
         taken = []
         for path, about in self._found.lists:
             try:
-                result = self._greylist.lists.load(path, about=about, dry_run=self._dry_run, **self._origin)
+                result = report_of(self._greylist.lists.load, path, about=about, dry_run=self._dry_run, **self._origin)
             except Rejected as error:
                 self._found.skip(str(path), error)
                 continue

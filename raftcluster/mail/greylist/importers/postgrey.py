@@ -70,11 +70,11 @@ def _dump(path: Path, found: Inventory) -> Iterator[str]:
         yield from berkeley_db.to_dump(files)
         return
     with opened(path) as file:
-        if not any("HEADER=END" in block for block in text_blocks(file, path)):
+        if not any("HEADER=END" in block for block in text_blocks(file, path, "surrogateescape")):
             remedy = "specify its --dbdir, or a file with the output of db_dump"
             raise Rejected(f"{path} is not a postgrey database", subject=str(path), remedy=remedy)
         found.sources.append(str(path))
-        yield from text_lines(file, path)
+        yield from text_lines(file, path, "surrogateescape")
 
 
 def _add_row(key: bytes, value: bytes, found: Inventory) -> None:

@@ -18,7 +18,7 @@ from raftcluster.mail.greylist.machine import clients
 from raftcluster.mail.greylist.machine.clients import PASSES_MAX, ClientRecord, client_key
 from raftcluster.mail.greylist.machine.record import Record, join, node_label
 from raftcluster.mail.greylist.machine.rules import key_of, network_of, normal_recipient, normal_sender, pack_triplet
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 
 _PARTITION_COUNT: Final = 16
 """Number of temporary files for the rows of one table. Keys are hashes, so the files fill evenly."""
@@ -68,7 +68,7 @@ class InventoryRows:
 
     def __init__(self, inventory: Inventory, predecessor: str, settings: Settings, now: int) -> None:
         self._settings = settings
-        self._waits = settings.waits()
+        self._waits = waits_of(settings)
         self._now = now
         # A record counts attempts per node. In an imported record, the previous greylister stands in for a node.
         self._predecessor_label = node_label(predecessor)

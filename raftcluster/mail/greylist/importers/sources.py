@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import bz2
-import codecs
 import gzip
 import lzma
+import os
 import subprocess
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -17,8 +17,8 @@ from typing import IO, Any, Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import to_text, wide_encoding
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.text_files import Errors, decode, to_text
 
 MOVE_IN_BYTES: Final = 1_024 * MIB
 """Maximum size of a source after decompression. Enough for five million triplets in the most verbose format."""
@@ -81,36 +81,40 @@ def head_of(file: IO[bytes]) -> bytes:
     return head
 
 
-def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
-    """Yield the text, decoded by `to_text`, in blocks of whole lines. Raises `Rejected` for an overlong line."""
-    blocks: Iterable[bytes] = iter(partial(file.read, BLOCK_BYTES), b"")
-    if wide := wide_encoding(head_of(file)):
-        blocks = (text.encode() for text in codecs.iterdecode(blocks, wide, "replace"))
-    held = bytearray()
-    for block in blocks:
-        # A CR at the end may have its LF in the next block.
-        end = max(block.rfind(b"\n"), block.rfind(b"\r", 0, -2)) + 1
-        if end:
-            yield to_text(bytes(held) + block[:end])
-            held.clear()
-        held += block[end:]
+def text_blocks(file: IO[bytes], path: Path, errors: Errors) -> Iterator[str]:
+    """Yield a file's text from its start, in blocks of whole lines. Raises `Rejected` for a bad or overlong line."""
+    file.seek(0)
+    held = ""
+    for piece in decode(iter(partial(file.read, BLOCK_BYTES), b""), str(path), errors):
+        if end := piece.rfind("\n") + 1:
+            yield held + piece[:end]
+            held = ""
+        held += piece[end:]
         _check_line(path, len(held))
-    yield to_text(bytes(held))
+    yield held
 
 
-def text_lines(file: IO[bytes], path: Path) -> Iterator[str]:
+def text_lines(file: IO[bytes], path: Path, errors: Errors) -> Iterator[str]:
     """Yield the lines of `text_blocks`, each with its newline if it has one."""
-    for block in text_blocks(file, path):
+    for block in text_blocks(file, path, errors):
         *lines, rest = block.split("\n")
         yield from (line + "\n" for line in lines)
         if rest:
             yield rest
 
 
+def check_text(path: Path) -> None:
+    """Raise `Rejected` if a regular file is not text. Any other fault is left to the file's reader."""
+    if os.path.isfile(path):
+        with suppress(OSError), path.open("rb") as file:
+            for _ in decode(iter(partial(file.read, BLOCK_BYTES), b""), str(path)):
+                pass
+
+
 def read_options(path: Path) -> str:
     """Return the whole text of a configuration file. Raises `OSError` or `Rejected`."""
     with opened(path, MOVE_IN_OPTIONS_BYTES) as file:
-        return to_text(file.read())
+        return to_text(file.read(), str(path))
 
 
 @contextmanager
@@ -138,7 +142,7 @@ def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any)
                 file.seek(0)
                 yield file
                 return
-            problem = to_text(done.stderr).strip()[:200]
+            problem = done.stderr.decode(errors="replace").strip()[:200]
     raise Rejected(f"{subject} cannot be read: {command[0]}: {problem}", subject=subject, remedy=remedy)
 
 

@@ -12,6 +12,7 @@ import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -112,10 +113,11 @@ def _rows(path: Path, found: Inventory) -> Iterator[tuple[str, dict[str, str]]]:
         if head.startswith(b"SQLite format 3"):
             yield from _sqlite_rows(path)
             return
-        if head.startswith(b"PGDMP") or not any(map(_OWN_TABLE.search, text_blocks(file, path))):
+        blocks = partial(text_blocks, file, path, "surrogateescape")
+        if head.startswith(b"PGDMP") or not any(map(_OWN_TABLE.search, blocks())):
             raise Rejected(f"{path} contains no sqlgrey tables in SQL format", subject=str(path), remedy=_REMEDY)
-        zone = next((each[1] for each in map(_ZONE.search, text_blocks(file, path)) if each), "")
-        for table, values in sql_dump.rows(text_blocks(file, path), found.skip_row):
+        zone = next((each[1] for each in map(_ZONE.search, blocks()) if each), "")
+        for table, values in sql_dump.rows(blocks(), found.skip_row):
             if table in _TABLES:
                 row = dict(zip(_TABLES[table].split(), values.values(), strict=False)) if "0" in values else values
                 yield table, {name: value + zone if name.endswith("_seen") else value for name, value in row.items()}

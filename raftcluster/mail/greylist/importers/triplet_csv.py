@@ -52,7 +52,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     found = Inventory(sources=sources)
     for source in sources:
         with opened(Path(source)) as file:
-            _read_lines(source, text_lines(file, Path(source)), found)
+            _read_lines(source, text_lines(file, Path(source), "strict"), found)
     if found.skipped and not found.triplets:
         raise Rejected("{what}: {why}".format(**found.skipped[0]), subject="source", remedy=_REMEDY)
     return found

@@ -19,7 +19,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import forks
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import reasons
@@ -37,7 +37,7 @@ INHERITED: Final = Verdict(action=PASS, reason=reasons.INHERITED)
 INHERITED_LOOK_UPS: Final = 256
 """Maximum number of mails looked up in one go on the tick thread, so that a flood does not delay heartbeats."""
 
-log = get_logger("raftcluster.greylist")
+log = get_queued_logger("raftcluster.greylist")
 
 
 @dataclass(slots=True)
@@ -144,8 +144,7 @@ class InheritedRecords:
         try:
             self._call_soon(partial(self._look_up, INHERITED_LOOK_UPS))
         except RaftclusterError:
-            with queued_logging():  # The lookups may be those of other callers.
-                self._look_up(sys.maxsize)
+            self._look_up(sys.maxsize)
 
     def _look_up(self, most: int) -> None:
         """Look up at most `most` checks. Once the node has stopped, several threads may run this concurrently."""

@@ -17,9 +17,12 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.arguments import invalid, read_limited, to_text
+from raftcluster.internal.arguments import invalid, read_limited
+from raftcluster.internal.incomplete import incomplete
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.internal.text_files import to_text
 from raftcluster.internal.throttling.upload_pace import UploadPace
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
@@ -73,6 +76,8 @@ def load(
         than in their original program. `removed_entries` has the `effect`, `kind` and `pattern` of each removed entry.
 
     Raises:
+        Incomplete: Lines were skipped, and this is no dry run. The others were imported. The error's `result` is the
+            dictionary above.
         Rejected: An argument is invalid, the file is unreadable or too large, all of its lines are skipped, `about`
             cannot be inferred, `sync` would replace entries with an empty file, the lists have no capacity left, or
             another import has changed the file in the meantime.
@@ -101,7 +106,7 @@ def load(
     else:
         revision = _put(self, name, previous, after, _changes(removed, added), author, reason)
     new = len(after) - len(before) + len(removed)
-    return {
+    report: dict[str, Value] = {
         "name": name,
         "about": about,
         "taken": len(taken),
@@ -116,6 +121,10 @@ def load(
         "skipped": [each._asdict() for each in skipped],
         "warnings": [each._asdict() for each in warnings],
     }
+    if skipped and not dry_run:
+        text = f"{path} was imported without {len(skipped)} of its lines; line {skipped[0].line}: {skipped[0].why}"
+        raise incomplete(report, text, subject=str(path), remedy="correct or delete these lines, and import it again")
+    return report
 
 
 @draws_one_id
@@ -145,7 +154,7 @@ def download(lists: Lists, name: str) -> tuple[str, Entries]:
     if not version:
         return version, entries
     for number in count():
-        if (part := lists.part(version, number)) is None:
+        if (part := internals(lists).part(version, number)) is None:
             break
         effect, kind, patterns, comments = part
         which = rules.list_of(effect)
@@ -163,9 +172,11 @@ def _put(lists: Lists, name: str, previous: str, after: Entries, changes: Value,
     pace = UploadPace(LIST_PART_BYTES)
     for number, (part, size) in enumerate(_parts(after, pace)):
         began = time.monotonic()
-        lists.put_part(version, number, list(part))
+        internals(lists).put_part(version, number, list(part))
         pace.on_step(size, time.monotonic() - began)
-    return int(lists.put_file(name, previous, version, changes, author=author, reason=reason or f"file {name}"))
+    return int(
+        internals(lists).put_file(name, previous, version, changes, author=author, reason=reason or f"file {name}")
+    )
 
 
 def _difference(before: Entries, after: Entries) -> tuple[Entries, Entries]:
@@ -218,8 +229,4 @@ def _read(path: Path) -> str:
         raise Rejected(f"{path} cannot be read: {error.strerror}", subject=str(path)) from None
     if max(content.count(b"\n"), content.count(b"\r")) > LIST_FILE_LINES:
         raise Rejected(f"{path} has more than {LIST_FILE_LINES} lines", subject=str(path), remedy="shorten it")
-    text = to_text(content)
-    if "\0" in text:
-        remedy = "unpack it; for a Postfix table, give the source file, not the .db"
-        raise Rejected(f"{path} is not a text file", subject=str(path), remedy=remedy)
-    return text
+    return to_text(content, str(path))

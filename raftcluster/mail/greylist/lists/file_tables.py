@@ -18,8 +18,9 @@ from typing import Final, NamedTuple
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.error_classes import passing
 from raftcluster.internal.machines.machine_parts import NUMBER, check_row
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist import limits
@@ -101,7 +102,7 @@ def upload(tables: Tables, time: int, version: str, number: int, part: Value) ->
     uploads = _sweep_uploads(tables, time)
     before = uploads.get(version, _Upload(0, 0, 0, time))
     if not _VERSION.fullmatch(version) or number != before.parts or read_part(tables, version, number) is not None:
-        raise _interrupted()
+        raise interrupted_upload()
     uploads[version] = _Upload(number + 1, before.entries + entries, before.size + len(row), time)
     size = sum(each.size for each in uploads.values())
     if len(uploads) > LIST_FILES or number >= LIST_FILE_PARTS or size > limits.LIST_FILES_BYTES:
@@ -132,7 +133,7 @@ def replace(tables: Tables, time: int, name: str, previous: str, version: str, a
         return
     uploaded = _sweep_uploads(tables, time).get(version)
     if uploaded is None:
-        raise _interrupted()
+        raise interrupted_upload()
     files[name] = ListFile(name, version, uploaded.entries, uploaded.size, author, node, time)
     for what, total, most in (
         ("files", len(files), LIST_FILES),
@@ -200,5 +201,7 @@ def _delete_parts(tables: Tables, version: str) -> None:
         tables.delete(PARTS, version.encode() + NUMBER.pack(number))
 
 
-def _interrupted() -> Rejected:
-    return Rejected("the upload of the file was interrupted", subject="greylist lists", remedy="import it again")
+def interrupted_upload() -> TryAgain:
+    """Return the error for an upload whose earlier parts are gone."""
+    text = "the upload of the file was interrupted"
+    return passing(Rejected(text, subject="greylist lists", remedy="import it again"))

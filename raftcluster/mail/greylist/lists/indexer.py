@@ -33,10 +33,11 @@ from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS, BriefReads
 from raftcluster.mail.greylist.lists import file_tables, machine
 from raftcluster.mail.greylist.lists.expressions import ExpressionSet
 from raftcluster.mail.greylist.lists.file_tables import ListFile
-from raftcluster.mail.greylist.lists.index import KeyedEntries, ListIndex, TableKey
+from raftcluster.mail.greylist.lists.index import KeyedEntries, ListIndex, Ruling, TableKey
 from raftcluster.mail.greylist.lists.machine import NAME
-from raftcluster.mail.greylist.lists.rules import ListEntry
+from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery, normal_name
 from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
+from raftcluster.mail.greylist.machine.rules import normal_recipient, normal_sender
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 CLOCK_SECONDS: Final = 60.0
@@ -328,6 +329,20 @@ class ListIndexer(Background):
     def _abort_if_closed(self, expressions: int) -> None:
         if self._closed.is_set():
             raise Unavailable("the node is stopping", subject="greylist lists", remedy="try another node")
+
+    def ruling(
+        self,
+        client: str,
+        client_name: str | None,
+        sender: str | bytes,
+        recipient: str | bytes,
+        opted_in_only: bool,
+        consistency: Consistency = "local",
+    ) -> Ruling:
+        """Look up a mail in the lists. This first reads the tables with the given consistency."""
+        contents, _ = self.read(consistency)
+        query = ListQuery(client, normal_name(client_name), normal_sender(sender), normal_recipient(recipient))
+        return contents.lookup.rule(query, opted_in_only)
 
 
 def _abort_if_too_many(expressions: int) -> None:

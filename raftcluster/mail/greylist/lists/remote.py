@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final, cast
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.preparation import Preparation
+from raftcluster.internal.private import internals
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.lists import file_import
-from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.api import GreylistLists, ListUploads
 from raftcluster.mail.results import (
     ListChangeDict,
     ListFileDict,
@@ -17,6 +18,18 @@ from raftcluster.mail.results import (
 )
 
 CALLS: Final = CallTable()
+
+
+def _uploads(extension: Any) -> ListUploads:
+    return internals(cast(GreylistLists, extension.greylist.lists))
+
+
+class RemoteListUploads(ApiPart):
+    """`ListUploads` in another process."""
+
+    part = CALLS.call("greylist.lists.part", ListUploads.part, is_brief=True, part=_uploads, right="change")[0]
+    put_part = CALLS.call("greylist.lists.put_part", ListUploads.put_part, part=_uploads, right="change")[0]
+    put_file = CALLS.call("greylist.lists.put_file", ListUploads.put_file, part=_uploads, right="change")[0]
 
 
 class RemoteLists(ApiPart):
@@ -38,9 +51,6 @@ class RemoteLists(ApiPart):
     files, afiles = CALLS.call(
         "greylist.lists.files", GreylistLists.files, returns=Returns[list[ListFileDict]], right="change"
     )
-    part, apart = CALLS.call("greylist.lists.part", GreylistLists.part, is_brief=True, right="change")
-    put_part, aput_part = CALLS.call("greylist.lists.put_part", GreylistLists.put_part, right="change")
-    put_file, aput_file = CALLS.call("greylist.lists.put_file", GreylistLists.put_file, right="change")
     load = file_import.load
     aload = twin(file_import.load)
     drop = file_import.drop
@@ -48,3 +58,7 @@ class RemoteLists(ApiPart):
 
     def _is_repetition(self) -> bool:
         return Preparation(self._client, None).is_repetition()
+
+    @property
+    def _internals(self) -> RemoteListUploads:
+        return RemoteListUploads(self._client)

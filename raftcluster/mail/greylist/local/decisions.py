@@ -32,7 +32,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Reject
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
@@ -48,7 +48,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, decide
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.request import CheckRequest
 
-log = get_logger("raftcluster.greylist")
+log = get_queued_logger("raftcluster.greylist")
 
 KEPT_MAX: Final = 1_000_000
 """Maximum number of local records, which take about 500 MB.
@@ -230,8 +230,7 @@ class LocalDecisions(Background):
             try:
                 self.start()
             except RuntimeError as error:  # The system is out of threads. The next request retries.
-                with queued_logging():
-                    self._warnings.warning(f"the node cannot decide locally: {error}", "decide")
+                self._warnings.warning(f"the node cannot decide locally: {error}", "decide")
                 return False
             for job in jobs:
                 self._queued_checks += _checks_in(job)
@@ -480,7 +479,7 @@ class LocalDecisions(Background):
         """Delete the merged rows, and resume the checks that were waiting for them. Return True if the merge failed."""
         table, rows, _, error = job
         self._is_merging = False
-        if isinstance(error, Rejected) and not isinstance(error, Refusal):  # A retry would be rejected too.
+        if isinstance(error, Rejected):  # A retry would be rejected too.
             log.error("the cluster rejected a batch of this node's local records; dropping it: %s", error)
             error = None
         if error is None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from struct import Struct, error
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.machine.aliases import Related, read_related
 from raftcluster.mail.greylist.machine.clients import ClientRecord, client_key, read_client
@@ -24,7 +24,7 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones, is_forgotten
 from raftcluster.mail.greylist.request import CheckRequest
 
-log = get_logger("raftcluster.greylist")
+log = get_queued_logger("raftcluster.greylist")
 
 _BEGAN: Final = Struct(">Q")
 _ALIAS: Final = Struct(f">Q{KEY_BYTES}s")

@@ -39,7 +39,7 @@ HASHED: Final = 2
 CLIENT: Final = 4
 """Flag: the node believes that the client is auto-allowed. See `stages.allowed_clients`."""
 ANSWERED: Final = 8
-"""Flag set by older versions: the node has already deferred the client, no matter what the cluster decides."""
+"""Flag only in stored logs: the node has already deferred the client, no matter what the cluster decides."""
 FLAGS: Final = NULL_SENDER | HASHED | CLIENT | ANSWERED
 ALIASED: Final = 16
 """Flag: the command ends with aliases. Valid only once the alias feature is enabled."""

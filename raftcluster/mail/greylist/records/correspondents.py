@@ -14,7 +14,7 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
 from raftcluster.internal.plain_arguments import plain_arguments
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import twin
@@ -34,7 +34,7 @@ from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.signatures import Outgoing
 
-log = get_logger("raftcluster.greylist")
+log = get_queued_logger("raftcluster.greylist")
 _failures = QuietLog(log)
 
 BATCH_ROWS: Final = 100

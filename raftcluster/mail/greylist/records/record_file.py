@@ -22,18 +22,20 @@ import csv
 import json
 import os
 import re
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
 from io import StringIO
+from itertools import chain
 from json.encoder import encode_basestring_ascii
 from struct import error
-from typing import Any, Final, Literal, TextIO
+from typing import Any, BinaryIO, Final, Literal
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.incomplete import incomplete
+from raftcluster.internal.text_files import decode, not_text
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.machine.record import HEAD, NODE, NODE_BYTES, Record, inspect_record
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of, triplet_of
@@ -50,6 +52,7 @@ BATCH_ROWS: Final = 500
 BATCH_BYTES: Final = 96 * core_limits.KIB
 """Target size of an import command. No further record is added once the packed records reach it."""
 
+_BLOCK_BYTES: Final = 64 * core_limits.KIB
 _HEADER: Final = (MAGIC, *"node time_ms network4 network6".split())
 _COLUMNS: Final = tuple("key network sender recipient first_ms last_ms expires_ms passed counters".split())
 _TRAILER: Final = ("records", "sha256")
@@ -69,7 +72,7 @@ _GUARD: Final = re.compile(r"""(?:^|(?<=;))'(?=['" ]*+[=+@-])""")
 Row = tuple[bytes, bytes]
 """A key and a packed record."""
 Put = Callable[[list[list[Value]], list[Value] | None], list[int]]
-"""The signature of `Records.put`, which merges a batch of records into the cluster's."""
+"""The signature of `RecordRows.put`, which merges a batch of records into the cluster's."""
 
 
 def exported(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
@@ -122,7 +125,7 @@ def loaded(
             warnings.append(fault.message)
 
     try:
-        with _open_export(path) as file:
+        with open(path, "rb") as file:
             records = sum(1 for _ in _read(file, here, on_fault))
             if warnings and not records:
                 raise Rejected(warnings[0], subject=warnings[0].partition(":")[0], remedy="nothing was imported")
@@ -134,7 +137,14 @@ def loaded(
         raise Refusal(text, subject=os.fspath(path), remedy="specify a readable file") from error
     if faults > FAULTS_NAMED:
         warnings.append(f"and {faults - FAULTS_NAMED} more lines")
-    return {"records": records, **counts, **({"warnings": warnings} if warnings else {})}
+    if not warnings:
+        return {"records": records, **counts}
+    raise incomplete(
+        {"records": records, **counts, "warnings": warnings},
+        f"{path} was edited or truncated, so only its {records} intact records were imported: {'; '.join(warnings)}",
+        subject=os.fspath(path),
+        remedy="import an intact export; importing a record twice is harmless",
+    )
 
 
 def import_command(rows: list[list[Value]], why: Sequence[Value] | None, node: str) -> list[Value]:
@@ -184,34 +194,33 @@ def _json_line(key: bytes, row: bytes) -> str:
     )
 
 
-def _open_export(path: str | os.PathLike[str]) -> TextIO:
-    """Open an export as UTF-8 or UTF-16, since an editor may have saved it in either.
-
-    No code page is guessed, because bytes that are not valid UTF-8 belong to addresses.
-    """
-    with open(path, "rb") as file:
-        is_wide = file.read(2) in (BOM_UTF16_LE, BOM_UTF16_BE)
-    encoding, errors = ("utf-16", "replace") if is_wide else ("utf-8-sig", "surrogateescape")
-    return open(path, encoding=encoding, errors=errors)
-
-
-def _lines(file: TextIO) -> Iterator[tuple[int, str]]:
+def _lines(file: BinaryIO) -> Iterator[tuple[int, str]]:
     """Yield each line, including its line feed, with its number. Skip blank lines and comments.
 
-    An overlong line is truncated, and has no line feed.
+    An overlong line is truncated, and has no line feed. Bytes that are not valid UTF-8 belong to addresses.
     """
-    read = partial(file.readline, LINE_CHARACTERS + 1)
-    for number, line in enumerate(iter(read, ""), 1):
-        if len(line) > LINE_CHARACTERS:
-            yield number, line[:-1]
-            rest = line
-            while rest and not rest.endswith("\n"):
-                rest = read()
-        elif (text := line.strip().rstrip(",;")) and not text.startswith("#"):  # Spreadsheets pad short rows.
-            yield number, text + "\n"
+    blocks = iter(partial(file.read, _BLOCK_BYTES), b"")
+    number = 1
+    rest = ""
+    is_reported = False
+    for piece in chain(decode(blocks, file.name, "surrogateescape"), ["\n"]):
+        *lines, rest = (rest + piece).split("\n")
+        for line in lines:
+            if is_reported:
+                is_reported = False
+            elif len(line) >= LINE_CHARACTERS:
+                yield number, line[:LINE_CHARACTERS]
+            elif (text := line.strip().rstrip(",;")) and not text.startswith("#"):  # Spreadsheets pad short rows.
+                yield number, text + "\n"
+            number += 1
+        if len(rest) >= LINE_CHARACTERS:  # The line may never end, so it is reported now.
+            if not is_reported:
+                yield number, rest[:LINE_CHARACTERS]
+            is_reported = True
+            rest = ""
 
 
-def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], None]) -> Iterator[Row]:
+def _read(file: BinaryIO, here: dict[str, Value], on_fault: Callable[[Rejected], None]) -> Iterator[Row]:
     """Yield the intact records, and call `on_fault` for each invalid line.
 
     `here` holds this cluster's prefix lengths. Raises `Rejected` if the header is invalid.
@@ -222,6 +231,8 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
     form: Format = "jsonl"
     ended = False
     for place, (number, line) in enumerate(_lines(file)):
+        if place == 0 and "\0" in line:
+            raise not_text(file.name, number)
         if ended:
             on_fault(_line_error(number, "there is more data after the last line"))
         try:

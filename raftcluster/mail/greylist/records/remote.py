@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Any, Final, cast
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.mail.greylist.records.api import Records
+from raftcluster.mail.greylist.records.api import RecordRows, Records
 from raftcluster.mail.greylist.records.record_file import Format, exported, loaded
 from raftcluster.mail.results import (
     ForgottenDict,
@@ -23,13 +24,38 @@ CALLS: Final = CallTable()
 
 
 def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], Value]) -> dict[str, Value]:
-    """Return the arguments of `Records.put`, with the author in `why` replaced by `recorded(author)`."""
+    """Return the arguments of `RecordRows.put`, with the author in `why` replaced by `recorded(author)`."""
     if (why := arguments.get("why")) is None:
         return arguments
     match why:
         case [detail, author, reason]:
             return {**arguments, "why": [detail, recorded(author), reason]}
     raise invalid("why", why, "give [detail, author, reason]")
+
+
+def _rows(extension: Any) -> RecordRows:
+    return internals(cast(Records, extension.greylist.records))
+
+
+class RemoteRecordRows(ApiPart):
+    """`RecordRows` in another process."""
+
+    acts = CALLS.call(
+        "greylist.records.acts",
+        RecordRows.acts,
+        is_brief=True,
+        returns=Returns[list[RecordsActDict]],
+        part=_rows,
+        right="change",
+    )[0]
+    page = CALLS.call("greylist.records.page", RecordRows.page, part=_rows, right="change")[0]
+    header = CALLS.call("greylist.records.header", RecordRows.header, is_brief=True, part=_rows, right="change")[0]
+    put = CALLS.call(
+        "greylist.records.put", RecordRows.put, is_brief=True, restrict=_with_real_author, part=_rows, right="change"
+    )[0]
+    put_clients = CALLS.call(
+        "greylist.records.put_clients", RecordRows.put_clients, is_brief=True, part=_rows, right="change"
+    )[0]
 
 
 class RemoteRecords(ApiPart):
@@ -46,27 +72,20 @@ class RemoteRecords(ApiPart):
         workers=False,
         right="change",
     )
-    acts, aacts = CALLS.call(
-        "greylist.records.acts", Records.acts, is_brief=True, returns=Returns[list[RecordsActDict]], right="change"
-    )
-    page, apage = CALLS.call("greylist.records.page", Records.page, right="change")
-    header, aheader = CALLS.call("greylist.records.header", Records.header, is_brief=True, right="change")
-    put, aput = CALLS.call(
-        "greylist.records.put", Records.put, is_brief=True, restrict=_with_real_author, right="change"
-    )
-    put_clients, aput_clients = CALLS.call(
-        "greylist.records.put_clients", Records.put_clients, is_brief=True, right="change"
-    )
 
     def export(self, form: Format = "jsonl") -> Iterator[str]:
         """Return the lines of a file with all records that have not expired, as `Records.export` does."""
-        return exported(self.header(), self.page, form)
+        return exported(self._internals.header(), self._internals.page, form)
 
     @draws_one_id
     def load(
         self, path: str | os.PathLike[str], *, author: str = "", reason: str = "", strict: bool = False
     ) -> dict[str, Value]:
         """Read an export file in this process and import its records, as `Records.load` does."""
-        return loaded(path, self.header(), self.put, author, reason, strict)
+        return loaded(path, self._internals.header(), self._internals.put, author, reason, strict)
 
     aload = twin(load)
+
+    @property
+    def _internals(self) -> RemoteRecordRows:
+        return RemoteRecordRows(self._client)

@@ -48,7 +48,7 @@ from raftcluster.mail.greylist.dns.rules import SPF_FAILURES, spf_pool
 from raftcluster.mail.greylist.exempt.built_in import is_provider, suspicion
 from raftcluster.mail.greylist.exempt.exemption import ending_of
 from raftcluster.mail.greylist.hashable import hashable_mail
-from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.indexer import ListIndexer
 from raftcluster.mail.greylist.machine.aliases import ALIAS, ALIASES, ATTEMPT, FORMER, earned
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.clients import client_key, count_pass, read_client
@@ -121,7 +121,7 @@ class WaitEndings(Background):
         self,
         host: Host,
         settings: KnownSettings,
-        lists: GreylistLists,
+        lists: ListIndexer,
         dns: DnsChecks | None,
         member_addresses: Callable[[], frozenset[str]],
     ) -> None:

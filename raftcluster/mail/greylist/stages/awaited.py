@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 
-logger = get_logger("raftcluster.greylist")
+logger = get_queued_logger("raftcluster.greylist")
 
 
 class AwaitedAnswer:

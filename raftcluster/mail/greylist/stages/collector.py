@@ -14,7 +14,6 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.arguments import check_deadline
-from raftcluster.internal.reporting.loggers import queued_logging
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.greylist.machine.check import Mail
@@ -109,8 +108,7 @@ class Collector:
         try:
             self._call_soon(self._flush)
         except CANNOT_DECIDE:
-            with queued_logging():  # The checks may be those of other callers.
-                self._flush()
+            self._flush()
         except RaftclusterError:
             self._reset_queue()
             raise

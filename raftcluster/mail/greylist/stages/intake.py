@@ -18,6 +18,7 @@ from raftcluster.mail.greylist.stages.degraded_counts import DegradedCounts
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.greylist.stages.stage1_screen import Screen
 from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
+from raftcluster.mail.greylist.verdict import Verdict
 
 _PROBE_MAIL: Final = Mail("192.0.2.1", "unknown", "probe@raftcluster.invalid", "probe@raftcluster.invalid", None)
 
@@ -42,20 +43,21 @@ class CheckIntake:
         degraded: DegradedCounts,
         *,
         catch_up: Callable[[], SettingsRevision],
-        probe_log: Callable[[], None],
+        log_verdicts: Callable[[Sequence[Mail], Sequence[Verdict], str], None],
         count_unanswered: CountUnanswered,
         durations: Latencies,
     ) -> None:
         """Wrap the pipeline of one `Greylist`.
 
-        `catch_up` returns the settings for a check. `probe_log` passes an empty list of verdicts to the mail log.
+        `catch_up` returns the settings for a check.
         """
         self._pipeline = pipeline
         self._screen = screen
         self._settings = settings
         self._degraded = degraded
         self._catch_up = catch_up
-        self._probe_log = probe_log
+        self.log_verdicts = log_verdicts
+        """Callback that writes verdicts to the mail log, given the mails, their verdicts and the source."""
         self.count_unanswered = count_unanswered
         """Callback that counts requests that received no verdict, given the reason and their number."""
         self.durations = durations
@@ -97,4 +99,4 @@ class CheckIntake:
     def probe(self) -> None:
         """Dry-run the parts of a check that leave no record, count or log entry. Raises what a check would raise."""
         self._pipeline.prepare(self._catch_up(), [_PROBE_MAIL])
-        self._probe_log()
+        self.log_verdicts([], [], "probe")

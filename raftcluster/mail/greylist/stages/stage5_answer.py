@@ -11,10 +11,10 @@ import time
 from collections.abc import Callable, Sequence
 from typing import cast
 
-from raftcluster.errors import Forked, RaftclusterError, Refusal, Rejected
+from raftcluster.errors import Forked, RaftclusterError, Rejected
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
@@ -22,7 +22,7 @@ from raftcluster.mail.greylist.stages.batch import pick
 from raftcluster.mail.greylist.stages.degraded_counts import DegradedCounts
 from raftcluster.mail.greylist.verdict import Verdict
 
-log = get_logger("raftcluster.greylist")
+log = get_queued_logger("raftcluster.greylist")
 
 OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
 """Callback that receives either a verdict or an error, such as `Rejected` for an invalid request."""
@@ -64,7 +64,7 @@ class Answering:
         """Count checks whose caller gets an error instead of a verdict."""
         if isinstance(error, Forked):  # The counters belong to the parent, which may have held their lock at the fork.
             return
-        is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
+        is_invalid = isinstance(error, Rejected)
         self._count_unanswered(Rejected.code if is_invalid else "error", count)
 
     def answer_list(

@@ -16,7 +16,6 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.reporting.log_queue import is_library_thread
-from raftcluster.internal.reporting.loggers import queued_logging
 from raftcluster.internal.system import forks
 from raftcluster.internal.throttling.deadline_queue import DeadlineQueue, Ticket
 from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided, Outcome
@@ -123,9 +122,8 @@ class WaitingRoom:
                 self._is_admitting = True
             remaining = iter(tickets)
             try:
-                with queued_logging():  # The tickets may be those of other callers.
-                    for ticket in remaining:
-                        self._start(ticket)
+                for ticket in remaining:
+                    self._start(ticket)
             finally:
                 with self._lock:
                     self._is_admitting = False

@@ -17,15 +17,16 @@ from raftcluster.extension import MemberLinks
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
+from raftcluster.mail.quarantine.lookup import query_message
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
 from raftcluster.mail.quarantine.search.reading import is_kept_by_node
 from raftcluster.mail.quarantine.store import is_file_name
 
-log = get_logger("raftcluster.quarantine")
+log = get_queued_logger("raftcluster.quarantine")
 
 _PAGE_MESSAGES: Final = 1_000
 """Maximum number of messages per page."""
@@ -44,10 +45,7 @@ _States = Mapping[str, Sequence[FileState] | None]
 
 
 class CensusPage(NamedTuple):
-    """Census results for one page of messages.
-
-    A host with version 0.2 cannot verify its files, so any file that it has counts as intact.
-    """
+    """Census results for one page of messages."""
 
     messages: int
     single: list[str]
@@ -114,7 +112,7 @@ class Census:
 
         Returns None for a message that an embedding application stores. Raises `UnknownMessage`.
         """
-        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _to_key(ident)))
+        message = query_message(self._host, lambda tables, now: read_message(tables, now, _to_key(ident)))
         if not self._is_stored_by_hosts(message):
             return None
         states = self._ask_all([message.content])

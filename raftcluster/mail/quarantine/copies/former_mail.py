@@ -32,7 +32,7 @@ from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.extension import NodeContext
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.copies.records import read_unrecorded
@@ -50,7 +50,7 @@ LOOK_SECONDS: Final = 2.0
 COMPARE_SECONDS: Final = 1_200.0
 """Interval between comparisons of files and records, so that a file copied in by hand is found before it is deleted."""
 
-log = get_logger("raftcluster.quarantine")
+log = get_queued_logger("raftcluster.quarantine")
 
 _KEY: Final = b"quarantine/inherited"
 """Key of the `_Inheritance` in the local store."""
@@ -91,7 +91,7 @@ class FormerMail(Background):
         self._next_comparison = 0.0
         self._started_at = int(time.time() * 1000)
 
-    def troubles(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the active alarms by code. Never blocks."""
         found = (
             f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "

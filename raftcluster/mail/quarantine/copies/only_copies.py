@@ -16,7 +16,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.copies.backlog import Count, count
 from raftcluster.mail.quarantine.copies.copies import Copies, ReadMembers
@@ -30,7 +30,7 @@ HAND_OVER_SECONDS: Final = 10.0
 """Maximum time that a stopping service waits for the members to fetch the messages that only it has."""
 
 
-log = get_logger("raftcluster.quarantine")
+log = get_queued_logger("raftcluster.quarantine")
 
 _HAND_OVER_PAUSE_SECONDS: Final = 0.1
 """Interval between searches while a shutdown waits for the copies."""

@@ -26,7 +26,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.machine_parts import NUMBER, read_number
-from raftcluster.internal.reporting.loggers import get_logger, queued_logging
+from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store
@@ -52,7 +52,7 @@ INDEX_SURVEY_SECONDS: Final = 6 * 3_600.0
 INDEX_RETRY_SECONDS: Final = 60.0
 """Interval between rounds while the disk is full or the index keeps failing."""
 
-log = get_logger("raftcluster.quarantine")
+log = get_queued_logger("raftcluster.quarantine")
 
 _NEWEST_ROWS: Final = 200
 """Number of newest ids that are compared each time the index catches up with the cluster.
@@ -128,7 +128,7 @@ class SearchIndex(Background):
         if file is None or not self._is_surveyed or not self._changing.acquire(timeout=_WAIT_SECONDS):
             return False
         try:
-            with queued_logging(), self._discard_on_error(file):
+            with self._discard_on_error(file):
                 self._follow(file)
             return self.is_complete and file is self._file
         finally:
@@ -275,7 +275,7 @@ class SearchIndex(Background):
         try:
             yield
         except (sqlite3.Error, OSError) as error:
-            with queued_logging(), self._changing:
+            with self._changing:
                 if file is self._file and not self._closed.is_set():
                     log.warning("rebuilding the search index in %s: %s", self._folder, error)
                     self._file = None

@@ -11,7 +11,6 @@ const LEVELS = ["ok", "warning", "critical"];
 const ABSENCES = {
   unlinked: ["critical", "unreachable", "This node has no link to it."],
   silent: ["warning", "no answer", "It is linked, but has not sent its status in time."],
-  older: ["ok", "linked", "It runs an older version, which does not send its status."],
 };
 
 let overview = null;
@@ -45,7 +44,7 @@ function showSummary(own, members) {
     const detail = [`${votes}, ${quorum} needed.`, ...callParts("outageNote", own)].join(" ");
     return showHeadline("critical", linked < quorum ? "No quorum" : "No leader", detail);
   }
-  const level = Math.max(worst(overview.alarms), members.every((each) => ["up", "older"].includes(each.state)) ? 0 : 1);
+  const level = Math.max(worst(overview.alarms), members.every((each) => each.state === "up") ? 0 : 1);
   const spare = linked > quorum ? `${linked - quorum} may fail` : "one more failure loses the quorum";
   const headline = ["All is well", "Working, but needs attention", "Needs attention now"][level];
   const observers = members.filter(isObserver);

@@ -8,7 +8,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
-from raftcluster.calls import control_protocol_0_1, protocol
+from raftcluster.calls import protocol
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import RaftclusterError
 from raftcluster.server.client_connection import ClientConnection
@@ -38,7 +38,7 @@ def seeds() -> Iterable[bytes]:
 
 
 def run(data: bytes) -> None:
-    """Every request has an answer that fits a frame, and a caller reads it back, in the former protocol, too."""
+    """Every request has an answer that fits a frame, and a caller reads it back."""
     source = Source(data)
     for _ in range(1 if source.flag() else 4):
         body = source.rest() if source.data[:1] and source.data[0] & 1 else pack(_request(source))
@@ -48,9 +48,6 @@ def run(data: bytes) -> None:
         assert again in (kind, protocol.ERROR)
         if again == protocol.ERROR:
             assert str(protocol.revive(said))
-        assert control_protocol_0_1.is_answer(
-            unpack(control_protocol_0_1.answer(1, kind, value, 2**22)[protocol.LENGTH_BYTES :])
-        )
         if not source.more:
             break
 

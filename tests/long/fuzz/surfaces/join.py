@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from raftcluster.codec import pack, unpack
-from raftcluster.errors import RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import FrameError, RaftclusterError, Rejected, Unavailable
 from raftcluster.membership.joining import join
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.joining.join_protocol import (
@@ -35,7 +35,7 @@ from raftcluster.membership.trust.recovery_statement import RecoveryStatement
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import certificates
 from raftcluster.transport.certificates import Token
-from raftcluster.transport.stream import Stream
+from raftcluster.transport.stream import TlsStream
 from tests.long.fuzz.material import (
     CERTIFICATE,
     CERTIFICATE_2,
@@ -131,13 +131,13 @@ def _chain(source: Source) -> None:
     try:
         links = [ManifestLink.check(_as_received(values)) for values in _spoilt_links(source)]
         head = manifest_chain.verify(manifest_chain.first_of(links, TOKEN.root_hash), cluster_id="c1")
-    except Rejected:
+    except (Rejected, FrameError):
         return
     assert head.pack() in (LINK_1.manifest, LINK_2.manifest), "nobody could have signed another one"
     try:
         manifest_chain.after(links, source.choice((LINK_1, LINK_2)))
         manifest_chain.check_root(source.choice(links))
-    except Rejected:
+    except (Rejected, FrameError):
         return
 
 
@@ -208,7 +208,7 @@ def _request(source: Source) -> None:
         host.propose("cluster", ["rotate", "tx", [], True])
     talk = _ScriptedStream([])
     talk.answers = iter(_asked(source, talk))
-    Admission(host, clock=lambda: NOW_MS / 1000).join(cast("Stream", talk))
+    Admission(host, clock=lambda: NOW_MS / 1000).join(cast("TlsStream", talk))
     assert "nonce" in talk.heard[0]
     assert len(talk.heard) <= 3
     assert all(set(answer) & {"nonce", "refused", "progress", "bundle", "chain"} for answer in talk.heard)
@@ -268,7 +268,7 @@ def _bundle(source: Source) -> None:
         keystore = Keystore(directory, "c1", NODE)
         node = own_fields("mx2.example.org", ("192.0.2.2", 9777), "mta/1", None)
         try:
-            taken = receive_bundle(cast("Stream", _ScriptedStream(answers)), lambda text: None)
+            taken = receive_bundle(cast("TlsStream", _ScriptedStream(answers)), lambda text: None)
             joined = join.store_member(
                 taken, directory, keystore, NODE, node, lambda links: manifest_chain.first_of(links, TOKEN.root_hash)
             )

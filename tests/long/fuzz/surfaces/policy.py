@@ -48,12 +48,12 @@ def run(data: bytes) -> None:
     source = Source(data)
     step = 1 + source.byte()
     body = source.rest()
-    whole, trouble = _parse([body])
-    cut, trouble_cut = _parse([body[at : at + step] for at in range(0, len(body), step)])
-    assert (whole, trouble) == (cut, trouble_cut)
+    whole, problem = _parse([body])
+    cut, problem_cut = _parse([body[at : at + step] for at in range(0, len(body), step)])
+    assert (whole, problem) == (cut, problem_cut)
     if (request := parse_requests([body], GRAMMAR)[0]) is not None:
         [only] = whole
-        assert not trouble
+        assert not problem
         assert request == (to_mail(only) or {name: only[name] for name in GRAMMAR.names if name in only})
     greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]))
     for attributes in whole:

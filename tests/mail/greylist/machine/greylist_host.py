@@ -12,10 +12,10 @@ from raftcluster.mail.greylist.machine.machine import (
     read_record,
 )
 from raftcluster.mail.greylist.machine.record import Record, node_label
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from tests.support.local_host import MachineHost
 
-DELAY, WINDOW, LIFE = Settings().waits()
+DELAY, WINDOW, LIFE = waits_of(Settings())
 HOUR = 3_600_000
 DAY = 24 * HOUR
 NODE = node_label("node-1")

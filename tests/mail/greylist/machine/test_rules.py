@@ -20,7 +20,7 @@ from raftcluster.mail.greylist.machine.rules import (
     normal_sender,
     triplet_of,
 )
-from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 
 SENDERS = [
     ("user@example.org", b"user@example.org"),
@@ -205,7 +205,7 @@ KEY_HEX = "60f8c2d327e0326b92d55b72882a61d2"
 
 # --- time: a record first seen at FIRST, under the default settings
 
-WAITS = Settings().waits()
+WAITS = waits_of(Settings())
 DELAY, WINDOW, LIFE = WAITS
 FIRST = 1_000_000
 
@@ -254,5 +254,5 @@ def test_missing_record_is_treated_as_expired() -> None:
 
 
 def test_shorter_lifetime_setting_does_not_shorten_existing_records() -> None:
-    short = Settings(life=49 * 3600).waits()
+    short = waits_of(Settings(life=49 * 3600))
     assert decide(FIRST, FIRST + LIFE, True, FIRST + DELAY, short, False)[2] == FIRST + LIFE

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.machine.settings import _TYPES, NAMES, Settings
+from raftcluster.mail.greylist.machine.settings import _TYPES, NAMES, Settings, waits_of
 
 
 def test_default_settings_have_the_expected_values() -> None:
     settings = Settings()
-    assert settings.waits() == (180_000, 48 * 3_600_000, 36 * 86_400_000)
+    assert waits_of(settings) == (180_000, 48 * 3_600_000, 36 * 86_400_000)
     assert (settings.network4, settings.network6, settings.on_unavailable) == (24, 64, "pass")
     assert tuple(settings.values()) == NAMES
 

@@ -186,7 +186,7 @@ class ComparedSite(DeskSite):
 
     def ask_policy(self, at: int, mails: Sequence[Mail], **attributes: str) -> list[str]:
         """Return the policy server's actions for mails that arrive at once, each on a connection of its own."""
-        server = next(each for each in self.cluster[at].extensions if each.name == "policy").server
+        server = next(each for each in self.cluster[at]._extensions if each.name == "policy").server
         with ExitStack() as connected:
             clients = [connected.enter_context(PolicyClient(server.address)) for _ in mails]
             for client, mail in zip(clients, mails, strict=True):
@@ -219,7 +219,9 @@ class ComparedSite(DeskSite):
     def snapshot(self, at: int) -> dict[str, Any]:
         """Return the settings, the counts of checks, and the rows that have changed since the last snapshot."""
         stats = self.cluster[at].greylist.stats()
-        settings, rows = self.cluster[at if self.has_quorum(at) else 0].query("greylist", _read_living)
+        settings, rows = self.cluster[at if self.has_quorum(at) else 0].query(
+            "greylist", _read_living, consistency="local"
+        )
         changed = {
             f"{table} {key.hex()}": self._decoded(table, rows.get((table, key)))
             for table, key in sorted(rows.keys() | self._rows.keys())

@@ -1,0 +1,77 @@
+"""Gives an error its class where only its code and texts have survived.
+
+The log stores no class, and a stored code or text never changes. So every error with which a command has refused a call
+comes back as a plain `Rejected`, even one that reports a passing state.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+from raftcluster.errors import NotRunning, RaftclusterError, Refusal, Rejected, TryAgain, Unavailable
+
+E = TypeVar("E", bound=RaftclusterError)
+
+REFUSALS: Final = (Rejected, Refusal, TryAgain, NotRunning)
+"""The errors with which a command can refuse a call. The log stores their code and texts, and of others only the name.
+
+Old logs are replayed, so this list must not change.
+"""
+NOT_ENABLED: Final = "not-enabled"
+"""The code for a call of an object that some members do not support, or that is meant for another version of it."""
+PASSING_MEMBERSHIP_CODES: Final = frozenset(
+    [
+        "aborted",
+        "catching-up",
+        "chain-behind",
+        "change-under-way",
+        "endorsement-needed",
+        "generation-under-way",
+        "no-cluster",
+        "no-quorum",
+        "renaming",
+        "too-many-tokens",
+    ]
+)
+"""The codes with which the state machine of the members reports a passing state."""
+
+
+def try_again(code: str, message: str, *, subject: str = "", remedy: str = "") -> TryAgain:
+    """Return a `TryAgain` error with the given stable `code`."""
+    error = TryAgain(message, subject=subject, remedy=remedy)
+    error.code = code
+    return error
+
+
+def recast(error: RaftclusterError, kind: type[E]) -> E:
+    """Return an error of the class `kind` with the code and the texts of `error`."""
+    result = kind(error.message, subject=error.subject, remedy=error.remedy)
+    result.code = error.code
+    return result
+
+
+def passing(error: RaftclusterError) -> TryAgain:
+    """Return a rejection that reports a passing state as a `TryAgain`. Scripts rely on its exit code, so that stays."""
+    result = recast(error, TryAgain)
+    result.exit_code = error.exit_code
+    return result
+
+
+def with_true_class(error: RaftclusterError) -> RaftclusterError:
+    """Return a plain `Rejected` as a `TryAgain` if its code means a passing state in every state machine.
+
+    Other codes are classified by the machine's own API, because an application may use the same word differently.
+    """
+    if type(error) is Rejected and error.code in (TryAgain.code, NOT_ENABLED):
+        return passing(error)
+    return error
+
+
+def is_passing(error: RaftclusterError, machine: str) -> bool:
+    """Return whether a command of `machine` that raises `error` reports a passing state, so that a retry may succeed.
+
+    The answer decides what is stored, so it must be the same on all nodes.
+    """
+    if machine == "cluster" and error.code in PASSING_MEMBERSHIP_CODES:
+        return True
+    return isinstance(with_true_class(error), Unavailable)

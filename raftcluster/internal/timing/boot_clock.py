@@ -1,0 +1,10 @@
+"""The clock by which a host measures how long its lease or claim is valid."""
+
+from __future__ import annotations
+
+import time
+
+
+def boot_seconds() -> float:
+    """Read CLOCK_BOOTTIME, which cannot be set, and keeps running while the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -1,0 +1,31 @@
+"""`node.teardown`, which describes the destruction of the cluster."""
+
+from __future__ import annotations
+
+from raftcluster.codec import Value
+from raftcluster.lifecycle.destruction import ClusterDestruction
+
+
+class Teardown:
+    """Shows what `Node.destroy` would remove, and how far it has come. Available as `node.teardown`."""
+
+    def __init__(self, destruction: ClusterDestruction) -> None:
+        self._destruction = destruction
+
+    def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
+        """Return each node's teardown plan, without changing anything.
+
+        Each plan has the keys "node", "node_id", "reached" and "steps", with the steps in order.
+
+        Like `destroy`, raises `TryAgain` if too few members are up to sign the tombstone.
+        """
+        return self._destruction.plan(keep_software=keep_software)
+
+    def progress(self) -> dict[str, Value]:
+        """Return the progress of the destruction as a dict.
+
+        Before the decision, the only key is "event_id", and its value is None. "signed", "recorded" and "missing" list
+        member names, and "needed" is the number of signatures that the tombstone needs. "tombstone" is the path that
+        the tombstone will have. "notes" describe what stays on this host, and what its operator has to do.
+        """
+        return self._destruction.progress()
