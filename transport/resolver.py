@@ -26,6 +26,8 @@ ANSWER_SECONDS: Final = 2.0
 """How long a dial waits for a lookup. It leaves the dial most of `HANDSHAKE_SECONDS`."""
 SILENCE_SECONDS: Final = 7.0
 """Time after which a lookup counts as failed. The system's resolver takes 5 s to turn to its second name server."""
+FAMILY_SECONDS: Final = 86_400.0
+"""How long the answers for a name must lack an address family before its addresses of that family are forgotten."""
 
 
 class MemberResolver:
@@ -34,6 +36,8 @@ class MemberResolver:
     def __init__(self, known: Mapping[str, list[str]]) -> None:
         """Start with the `known` IP addresses of each name, as `last_known` returned them before a restart."""
         self._known = dict(known)
+        # For each name whose answers lack a known address family: that IP version, and the monotonic time since when.
+        self._lacking: dict[str, dict[int, float]] = {}
         # The names whose last awaited lookup failed, or was too slow for a dial.
         self._failing: set[str] = set()
         # The names whose last awaited lookup was answered with "no such name".
@@ -102,14 +106,23 @@ class MemberResolver:
     def _look_up(self, host: str) -> bool:
         deadline = time.monotonic() + ANSWER_SECONDS
         found = sockets.look_up(host)
-        # glibc reports success if only one of its A and AAAA queries is answered. So a family that is missing from the
-        # answer is kept, until it is certain that the name has no such address.
-        versions = {ip_address(each).version for each in found}
-        missing = [each for each in self._known.get(host, []) if ip_address(each).version not in versions]
-        self._known[host] = [*found, *missing]
-        if missing and sockets.lacks_family(host, ip_address(missing[0]).version):
-            self._known[host] = found
+        self._known[host] = [*found, *self._still_known(host, found)]
         return time.monotonic() < deadline
+
+    def _still_known(self, host: str, found: list[str]) -> list[str]:
+        """Return the known addresses of `host` that stay although the answer `found` has none of their family.
+
+        glibc reports success if only one of its A and AAAA queries is answered, and no error code reliably tells a
+        failed query from a deleted record. So only time does. An answer from /etc/hosts is always complete.
+        """
+        now = time.monotonic()
+        known = {each: ip_address(each).version for each in self._known.get(host, [])}
+        missing = set(known.values()) - {ip_address(each).version for each in found}
+        before = self._lacking.get(host, {})
+        since = self._lacking[host] = {version: before.get(version, now) for version in missing}
+        if not missing or sockets.is_in_hosts_file(host):
+            return []
+        return [each for each, version in known.items() if version in missing and now - since[version] < FAMILY_SECONDS]
 
 
 def _is_name(host: str) -> bool:

@@ -322,23 +322,11 @@ def look_up(host: str) -> list[str]:
     return [socket.getnameinfo(resolved, socket.NI_NUMERICHOST)[0] for _, _, _, resolved in _resolve((host, 1))]
 
 
-def lacks_family(host: str, version: int) -> bool:
-    """Return True if `host`, whose lookup gave no address of this IP version, has none. Return False if in doubt.
-
-    Blocks on DNS, unless the name is in /etc/hosts. The file's answer is always complete, and a query for the other
-    family would go on to a name server that the site may not have.
-    """
-    if is_in_hosts_file(host):
-        return True
-    try:
-        socket.getaddrinfo(host, 1, family=socket.AF_INET if version == 4 else socket.AF_INET6)
-    except OSError as error:
-        return is_denial(error)
-    return False
-
-
 def is_denial(error: BaseException | None) -> bool:
-    """Return True if a lookup failed with the answer that there is no such address, and not for lack of an answer."""
+    """Return True if the resolver says that there is no such address.
+
+    This is a hint and no proof: with `hosts: files dns myhostname`, a failed name server gives the same code.
+    """
     denials = (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
     return isinstance(error, OSError) and error.errno in denials
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -34,10 +35,8 @@ def test_failed_lookup_keeps_the_last_known_address():
 
 
 @pytest.mark.parametrize(("answered", "missing"), [("2001:db8::2", "192.0.2.1"), ("192.0.2.2", "2001:db8::1")])
-@pytest.mark.parametrize(
-    ("error", "is_kept"), [(socket.EAI_AGAIN, True), (socket.EAI_NODATA, False), (socket.EAI_NONAME, False)]
-)
-def test_address_family_is_forgotten_only_if_the_name_server_denies_it(monkeypatch, answered, missing, error, is_kept):
+@pytest.mark.parametrize("error", [socket.EAI_AGAIN, socket.EAI_NODATA, socket.EAI_NONAME, socket.EAI_ADDRFAMILY])
+def test_no_error_code_erases_an_address_family(monkeypatch, answered, missing, error):
     real = socket.getaddrinfo
 
     def answer_one_family(host, port, family=socket.AF_UNSPEC, **options):
@@ -48,7 +47,24 @@ def test_address_family_is_forgotten_only_if_the_name_server_denies_it(monkeypat
 
     monkeypatch.setattr(socket, "getaddrinfo", answer_one_family)
     names = MemberResolver({"mx1.test": ["2001:db8::1", "192.0.2.1"]})
-    assert names.addresses("mx1.test") == ([answered, missing] if is_kept else [answered])
+    assert names.addresses("mx1.test") == [answered, missing]
+
+
+def test_address_family_is_forgotten_once_the_answers_have_lacked_it_for_a_day(monkeypatch):
+    four, six = "192.0.2.1", "2001:db8::1"
+    names = MemberResolver({"mx1.test": [four, six]})
+    for hour, answer, expected in [
+        (0, [four], [four, six]),
+        (23, [four], [four, six]),
+        (24, [four, six], [four, six]),
+        (25, [four], [four, six]),
+        (48, [six], [six, four]),
+        (71, [six], [six, four]),
+        (72, [six], [six]),
+    ]:
+        monkeypatch.setattr(resolver, "time", SimpleNamespace(monotonic=lambda hour=hour: 3600.0 * hour))
+        monkeypatch.setattr(sockets, "look_up", lambda host, answer=answer: answer)
+        assert names.addresses("mx1.test") == expected, hour
 
 
 @pytest.mark.parametrize(
@@ -59,22 +75,12 @@ def test_address_family_is_forgotten_only_if_the_name_server_denies_it(monkeypat
         ("192.0.2.9 mx1.test.example # mx1.test", False),
     ],
 )
-def test_name_in_the_hosts_file_needs_no_name_server_to_lose_a_family(monkeypatch, tmp_path, line, is_listed):
-    real = socket.getaddrinfo
-    queries = []
-
-    def answer_without_ipv6(host, port, family=socket.AF_UNSPEC, **options):
-        if family == socket.AF_INET6:
-            queries.append(host)
-            raise socket.gaierror(socket.EAI_AGAIN, "no name server")
-        return real("192.0.2.2", port, **options)
-
+def test_name_in_the_hosts_file_loses_a_family_at_once(monkeypatch, tmp_path, line, is_listed):
     (tmp_path / "hosts").write_bytes(b"# caf\xe9\n\n" + line.encode())
     monkeypatch.setattr(sockets, "_HOSTS_FILE", tmp_path / "hosts")
-    monkeypatch.setattr(socket, "getaddrinfo", answer_without_ipv6)
+    monkeypatch.setattr(sockets, "look_up", lambda host: ["192.0.2.2"])
     names = MemberResolver({"mx1.test": ["2001:db8::1", "192.0.2.1"]})
     assert names.addresses("mx1.test") == (["192.0.2.2"] if is_listed else ["192.0.2.2", "2001:db8::1"])
-    assert queries == ([] if is_listed else ["mx1.test"])
 
 
 @pytest.mark.parametrize(
