@@ -1,4 +1,4 @@
-"""Tests both ends of the version ranges in pyproject.toml, and replicated objects on each version of Python.
+"""Tests both ends of the version ranges in pyproject.toml, and runs the quick tests on each version of Python.
 
     python -m tests.long.versions [oldest|newest|3.11|3.12|3.13|3.14|3.15 ...] [ARGUMENTS OF PYTEST]
 

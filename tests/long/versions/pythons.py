@@ -43,7 +43,7 @@ def create_environment(version: str, prefix: Path) -> Path:
 
 
 def passes_on(version: str, arguments: list[str]) -> bool:
-    """Run pytest with these arguments, or on the tests of objects, and return whether it has passed."""
+    """Run pytest with these arguments, or as the README does, and return whether it has passed."""
     with tempfile.TemporaryDirectory(prefix="raftcluster-versions-") as folder:
         python = create_environment(version, Path(folder, "python"))
         # The C extension that `./run` has built serves every version of Python.
@@ -53,6 +53,5 @@ def passes_on(version: str, arguments: list[str]) -> bool:
         install = ["install", "-qq", "--disable-pip-version-check", "--editable", f"{ROOT}[cli,test]"]
         subprocess.run([python, "-m", "pip", *install], env=environment, check=True)
         subprocess.run([python, "-VV"], check=True)
-        # In a folder, the tests marked `nightly` are deselected unless `-m` names that marker.
-        tests = [python, "-m", "pytest", "-q", *(arguments or [*OBJECT_TESTS, "-m", "nightly or not nightly"])]
+        tests = [python, "-m", "pytest", "-q", *(arguments or ["-n", "auto"])]
         return subprocess.run(tests, env=environment, check=False).returncode == 0

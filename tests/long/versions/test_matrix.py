@@ -1,6 +1,6 @@
 """The product works with other libraries and Pythons than those of .venv, and without the C extension.
 
-Each nested pytest is given files or folders that do not include this file.
+No nested pytest selects the tests of this file.
 """
 
 from __future__ import annotations
@@ -21,11 +21,14 @@ def test_libraries_work_at_each_end_of_their_ranges(end):
     run_module("tests.long.versions", end, SEED=SEED)
 
 
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("version", PYTHONS)
-def test_replicated_objects_work_on_each_python(version):
-    # The newest Python is the most likely to differ, so it gets all the tests. The others get the quick ones.
-    markers = "nightly or not nightly" if version == PYTHONS[-1] else "not slow and not nightly"
-    run_module("tests.long.versions", version, *OBJECT_TESTS, "-m", markers, SEED=SEED)
+def test_quick_tests_pass_on_each_python(version):
+    run_module("tests.long.versions", version, SEED=SEED)
+
+
+def test_replicated_objects_pass_all_their_tests_on_the_newest_python():
+    run_module("tests.long.versions", PYTHONS[-1], *OBJECT_TESTS, "-m", "nightly or not nightly", SEED=SEED)
 
 
 def test_greylist_works_without_the_c_extension():
