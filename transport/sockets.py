@@ -74,24 +74,40 @@ They set no timeout for unacknowledged data, so a server may stop reading for a 
 def listen(address: Address, option: str = "--listen") -> Socket:
     """Return a non-blocking socket that listens on `address`.
 
-    Port 0 picks a free port, and the host "" means all addresses. Raises `AddressInUse` or `MissingPrivilege`. `option`
-    is the command-line flag to mention in the error's remedy.
+    Port 0 picks a free port. Raises `AddressInUse` or `MissingPrivilege`. `option` is the command-line flag to mention
+    in the error's remedy.
     """
     where = text(address)
     try:
-        family, kind, protocol, resolved = _resolve(address, socket.AI_PASSIVE)[0]
+        family, _, _, resolved = _resolve(address, socket.AI_PASSIVE)[0]
     except OSError as error:
         raise _unusable_address(where, str(error), option) from error
-    listener = socket.socket(family, kind, protocol)
+    try:
+        return open_listener(family, resolved, BACKLOG)
+    except OSError as error:
+        raise _cannot_listen(error, where, option) from error
+
+
+def open_listener(family: int, resolved: Any, backlog: int) -> Socket:
+    """Return a non-blocking TCP socket that listens on an address from `getaddrinfo`. Raises `OSError`.
+
+    All listeners are opened here, so that they agree on the wildcards: `0.0.0.0` is every IPv4 address, and `::` is
+    every address of the families that the kernel has, whatever `net.ipv6.bindv6only` says.
+    """
+    if resolved[0] == "::" and not socket.has_dualstack_ipv6():
+        family, resolved = socket.AF_INET, ("0.0.0.0", resolved[1])
+    listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     forks.release(listener.fileno())
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listener.setblocking(False)
         listener.bind(resolved)
-        listener.listen(BACKLOG)
-    except OSError as error:
+        listener.listen(backlog)
+    except OSError:
         listener.close()
-        raise _cannot_listen(error, where, option) from error
+        raise
     return listener
 
 

@@ -36,12 +36,13 @@ RUN groupadd --gid 9777 raftcluster \
 # The data directory is below the volume's root, which may belong to root and contain lost+found.
 # The marker file needs a second volume, because its purpose is to outlast the first.
 # A container may not use nftables. Its network decides who reaches the ports.
+# [::] is every address, IPv4 or IPv6.
 ENV PATH=/usr/local/lib/raftcluster/bin:$PATH \
     RAFTCLUSTER_DIR=/data/node \
     RAFTCLUSTER_MARKS=/marks \
     RAFTCLUSTER_NO_FIREWALL=1 \
-    RAFTCLUSTER_POLICY=inet:0.0.0.0:10023 \
-    RAFTCLUSTER_WEB=0.0.0.0:9778
+    RAFTCLUSTER_POLICY=inet:[::]:10023 \
+    RAFTCLUSTER_WEB=[::]:9778
 EXPOSE 9777 9778 10023
 
 # With a name instead of a number, Kubernetes could not verify that the user is not root.

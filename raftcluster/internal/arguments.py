@@ -54,8 +54,8 @@ class WrittenAddress(NamedTuple):
 def to_address(given: object, name: str, default_port: int | None = None) -> tuple[str, int]:
     """Convert a (host, port) pair, "host:port" or "[IPv6]:port" to a (host, port) tuple.
 
-    With a `default_port`, a string may omit the port, in which case an IPv6 address needs no brackets. Raises
-    `Rejected`, naming the parameter `name` and suggesting the correct spelling if there is one.
+    With a `default_port`, a string may omit the port, in which case an IPv6 address needs no brackets. The host `*`
+    stands for `::`. Raises `Rejected`, naming the parameter `name` and suggesting the correct spelling if there is one.
     """
     pair = given
     if isinstance(given, str) and (found := split_address(given)):
@@ -64,7 +64,7 @@ def to_address(given: object, name: str, default_port: int | None = None) -> tup
         case [str(host), int(), *_] if special := _SHELL_METACHARACTER.search(host):
             remedy = f"give a host name or an IP address, without {special[0]}"
         case [str(host), int(port), *_] if 0 <= port <= _MAX_PORT:  # The address of an IPv6 socket has four parts.
-            return host, port
+            return "::" if host == "*" else host, port
         case _ if isinstance(given, str):
             remedy = f"write {spell_address(given)}"
         case _:

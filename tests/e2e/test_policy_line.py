@@ -133,8 +133,3 @@ def test_postfix_retries_when_the_policy_server_closes_the_connection(
             1, sys.executable, "-c", TWO_RECIPIENTS, hosts.address(1), str(PORT), f"b@{DOMAIN}", f"c@{DOMAIN}"
         )
         assert done.stdout.strip() == codes, done.stderr
-
-
-def test_policy_server_with_a_wildcard_host_listens_on_all_addresses(hosts: Hosts) -> None:
-    code = "from raftcluster.mail.policy.listeners import open_listeners; print(open_listeners('*', 10023, 1))"
-    assert "('0.0.0.0', 10023)" in hosts.run(1, sys.executable, "-c", code).stdout

@@ -7,7 +7,7 @@ import os
 import socket
 from contextlib import ExitStack
 
-from raftcluster.internal.system import forks
+from raftcluster.transport import sockets
 
 
 def open_listeners(host: str, port: int, backlog: int) -> list[socket.socket]:
@@ -17,7 +17,7 @@ def open_listeners(host: str, port: int, backlog: int) -> list[socket.socket]:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, *_, address in dict.fromkeys(found):
             try:
-                listeners.append(opened.enter_context(socket.create_server(address, family=family, backlog=backlog)))
+                listeners.append(opened.enter_context(sockets.open_listener(family, address, backlog)))
             except OSError as error:
                 if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # `localhost` without IPv6
                     raise
@@ -25,8 +25,5 @@ def open_listeners(host: str, port: int, backlog: int) -> list[socket.socket]:
                 listeners[-1].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit it.
         if not listeners:
             raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
-        for each in listeners:
-            each.setblocking(False)
-            forks.release(each.fileno())
         opened.pop_all()
     return listeners

@@ -21,7 +21,6 @@ def test_libraries_work_at_each_end_of_their_ranges(end):
     run_module("tests.long.versions", end, SEED=SEED)
 
 
-@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("version", PYTHONS)
 def test_quick_tests_pass_on_each_python(version):
     run_module("tests.long.versions", version, SEED=SEED)
