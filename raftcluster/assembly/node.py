@@ -24,6 +24,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation.paths import FILES as UNIT_FILES_FOLDER
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.waiting.aio import twin
+from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.program import GivenExtensions
 from raftcluster.machine import StateMachine
@@ -168,10 +169,12 @@ class Node(CoreNode):
             self.maillog = self._mail.maillog.maillog
 
     @classmethod
+    @expands_app
     def open(
         cls,
         path: str | os.PathLike[str],
         *,
+        app: str | None = None,
         product: str = PRODUCT,
         ready_seconds: float = READY_SECONDS,
         **settings: Unpack[NodeSettings],
@@ -183,6 +186,9 @@ class Node(CoreNode):
 
         Args:
             path: The data directory, created by `init`, `join` or `restore`.
+            app: The application as "MODULE:NAME", where NAME is a list of its classes and extensions, or a dict with
+                any of `product`, `features`, `machines` and `extensions`. If you give these arguments too, the first
+                two override those of `app`, and the other two are added.
             product: The embedding application, as "name/version". Nodes with different product names cannot form a
                 cluster together.
             ready_seconds: How long to wait for a leader. With 0, the call needs no quorum, and waits for no other node.

@@ -15,6 +15,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.forming.mark import MarkAlarm
 from raftcluster.server.service import CoreService
 
@@ -37,10 +38,12 @@ class Service(CoreService[Node]):
     wait.
     """
 
+    @expands_app
     def __init__(
         self,
         path: str | os.PathLike[str],
         *,
+        app: str | None = None,
         policy: str | None = None,
         deadline: float = limits.CALL_SECONDS,
         workers: str | os.PathLike[str] | None = None,
@@ -60,6 +63,7 @@ class Service(CoreService[Node]):
 
         Args:
             path: The data directory.
+            app: The application as "MODULE:NAME", as for `Node.open`.
             policy: The address of the policy server, `inet:HOST:PORT` or `unix:/PATH`; None for no server. The server
                 does not authenticate its clients.
             deadline: The time within which the policy server answers, in seconds.

@@ -86,8 +86,8 @@ class ServiceProcess(Stoppable):
 
         Args:
             path: The data directory.
-            app: The application's replicated classes and extensions as MODULE:NAME, as for `raftcluster serve --app`.
-                The child imports MODULE with this program's `sys.path`.
+            app: The application as "MODULE:NAME", as for `Node.open`. The child imports MODULE with this program's
+                `sys.path`.
             workers: The path of the worker socket. By default, it is `workers.sock` in the data directory.
             notify: Notify systemd when the service has started.
             settings: The other arguments of `Service`, except for `dedicated`, and for those that are objects of this

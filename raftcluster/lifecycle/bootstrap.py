@@ -22,6 +22,7 @@ from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
+from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
@@ -40,6 +41,7 @@ from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
 
+@expands_app
 def init(
     path: str | os.PathLike[str],
     *,
@@ -49,6 +51,7 @@ def init(
     advertise: Address | str | None = None,
     mail: bool = True,
     two_hosts: bool = False,
+    app: str | None = None,
     product: str = PRODUCT,
     realm: str | None = None,
     firewall: bool = True,
@@ -71,6 +74,7 @@ def init(
             it from the cluster.
         two_hosts: If true, the cluster is meant to have two voters. Its greylist then starts with the setting
             `on_unavailable=local`, so that each host keeps greylisting while the other is down.
+        app: The application as "MODULE:NAME", as for `Node.open`. It provides the `product`.
         product: The application that runs the nodes, as `"name"` or `"name/version"`. Nodes link only if the name is
             the same, except while the product is being renamed.
         realm: The trust realm that all hosts of the cluster must share. Defaults to the Kerberos realm in which this
@@ -118,6 +122,7 @@ def init(
     return cluster_id
 
 
+@expands_app
 def join(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
@@ -127,6 +132,7 @@ def join(
     node: str,
     listen: Address | str,
     advertise: Address | str | None = None,
+    app: str | None = None,
     product: str = PRODUCT,
     machines: Sequence[StateMachine | Migration] = (),
     extensions: GivenExtensions = (),
@@ -150,6 +156,7 @@ def join(
         token: The token returned by `node.members.invite` on a member.
         node: The name of the new node, which must match the invitation.
         listen, advertise, product, realm, firewall: As for `init`.
+        app: The application as "MODULE:NAME", in place of `product`, `machines`, `extensions` and `features`.
         machines, extensions, features: The values that the application will pass to `Node.open`. The cluster admits the
             node only if they are compatible with those of its members.
         arbiter: If true, the node is an arbiter. It votes and stores everything, but hands leadership to other members.
@@ -231,6 +238,7 @@ def existing_node(
     }
 
 
+@expands_app
 def request_certificate(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
@@ -239,6 +247,7 @@ def request_certificate(
     node: str,
     listen: Address | str,
     advertise: Address | str | None = None,
+    app: str | None = None,
     product: str = PRODUCT,
     machines: Sequence[StateMachine | Migration] = (),
     extensions: GivenExtensions = (),
@@ -258,6 +267,7 @@ def request_certificate(
         path: The data directory of the new node.
         file: The file to write the request to.
         node, listen, advertise, product, realm, firewall, progress: As for `init`.
+        app: The application as "MODULE:NAME", as for `Node.open`.
         machines, extensions, features: As for `join`.
         mail: Pass False if the cluster was created without mail, since this host cannot ask the cluster.
 

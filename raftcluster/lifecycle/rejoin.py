@@ -45,6 +45,7 @@ from raftcluster.internal.error_classes import REFUSALS, try_again
 from raftcluster.internal.reporting.steps import Step
 from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, as_owner, hand_over
 from raftcluster.internal.system.file_status import exists, is_symlink
+from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.bootstrap import make_offer
 from raftcluster.lifecycle.examination import Part, examine
@@ -121,6 +122,7 @@ class Rejoined:
 
 
 @as_owner()
+@expands_app
 def rejoin(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
@@ -128,6 +130,7 @@ def rejoin(
     address: Address | str | None = None,
     token: str | Token | None = None,
     node: str | None = None,
+    app: str | None = None,
     product: str | None = None,
     machines: Sequence[StateMachine | Migration] = (),
     extensions: GivenExtensions = (),
@@ -148,6 +151,7 @@ def rejoin(
         token: A token from `node.members.replace` or `node.members.invite`. Needed only if the members no longer accept
             this node's key.
         node: The member's name. Needed only if the member was renamed and its data directory still has the old name.
+        app: The application as "MODULE:NAME", as for `Node.open`.
         product: The application that runs the node. Defaults to the one recorded in the data directory.
         machines, extensions, features, reason, progress: As for `join`.
 

@@ -20,6 +20,7 @@ from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.lifecycle import machine_record
+from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import check_finished, replay
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet, checkpoint_features
@@ -40,10 +41,12 @@ log = get_logger("raftcluster.scrub")
 
 
 @as_reader(locks=True)
+@expands_app
 def scrub(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
     *,
+    app: str | None = None,
     machines: Sequence[StateMachine | Migration] = (),
     extensions: GivenExtensions = (),
 ) -> VerificationReport:
@@ -56,6 +59,7 @@ def scrub(
 
     Args:
         path: The data directory.
+        app: The application as "MODULE:NAME", as for `Node.open`.
         machines, extensions: The values that the application passes to `Node.open`. If both are empty, the report lists
             the application's own state machines as `uninspected`.
 

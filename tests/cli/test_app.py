@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import subprocess
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
+from raftcluster import Service
 from raftcluster.cli.app import load_app
 from raftcluster.consensus.receipts import ROLLED_BACK, Evidence
 from raftcluster.objects import Counter
@@ -227,6 +229,59 @@ def test_app_file_in_a_package_can_use_relative_imports(folder: Path) -> None:
     (folder / "store/cluster.py").write_text("import shop\nfrom . import app")
     assert load_app("store/cluster.py:app") == {"product": "store/1"}
     assert load_app("store/__init__.py:app") == {"product": "store/1"}
+
+
+NEEDS_THE_APP = {
+    "join", "rejoin", "request_certificate", "restore", "scrub", "preview", "recover", "init", "open", "Service",
+    "ServiceProcess",
+}  # fmt: skip
+
+
+def test_every_function_that_needs_the_application_accepts_its_name() -> None:
+    public = [getattr(module, name) for module in (raftcluster, raftcluster.backup) for name in module.__all__]
+    functions = [*filter(inspect.isfunction, public), raftcluster.Node.open, Service, raftcluster.ServiceProcess]
+    parameters = {each.__name__: inspect.signature(each).parameters for each in functions}
+    assert {name for name, names in parameters.items() if "app" in names} >= NEEDS_THE_APP
+    assert [name for name, names in parameters.items() if "machines" in names and "app" not in names] == []
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_one_name_serves_a_whole_life_cycle_in_python(folder: Path) -> None:
+    app = "shop.py:app"
+    a, b, c = (f"127.0.0.1:{port}" for port in free_ports(3))
+    raftcluster.init("a", cluster="shop", node="a", listen=a, mail=False, app=app)
+    with Service("a", app=app, ready_seconds=SECONDS) as service:
+        assert Visits(service.node).add() == 1
+        assert service.node.status()["till_open"]
+        raftcluster.join("b", address=a, token=service.node.members.invite("b"), node="b", listen=b, app=app)
+        with raftcluster.Node.open("b", app=app) as node:
+            assert Visits(node).add() == 2
+            node.backup(folder / "saved")
+    raftcluster.restore("c", "saved", node="c", listen=c, app=app)
+    raftcluster.backup.recover("a", confirm="shop", app=app)
+    for directory in ("a", "c"):
+        with raftcluster.Node.open(directory, app=app) as node:
+            assert Visits(node).add() == 3
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_explicit_product_overrides_the_app_and_explicit_machines_are_added(folder: Path) -> None:
+    class Sales(Counter, name="sales"): ...
+
+    given = {"app": "shop.py:app", "product": "mall/2.0"}
+    raftcluster.init("a", cluster="shop", node="a", listen=f"127.0.0.1:{free_ports(1)[0]}", mail=False, **given)
+    assert json.loads(Path("a/node.json").read_text())["product"] == "mall/2.0"
+    with raftcluster.Node.open("a", machines=[Sales()], **given) as node:
+        assert (Visits(node).add(), Sales(node).add()) == (1, 1)
+
+
+@pytest.mark.parametrize("app", ["", "shop", "absent:app", [Visits]], ids=repr)
+def test_invalid_app_argument_is_rejected_and_creates_no_files(folder: Path, app) -> None:
+    with pytest.raises(raftcluster.Rejected, match="app"):
+        raftcluster.init("a", cluster="shop", node="a", listen="127.0.0.1:1", app=app)
+    assert not (folder / "a").exists()
 
 
 FAULTY = {

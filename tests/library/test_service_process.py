@@ -121,7 +121,7 @@ def test_every_argument_of_service_is_passed_on_or_is_an_object_of_this_process(
     of_service = keywords(Service) | NodeSettings.__optional_keys__
     of_process = keywords(ServiceProcess) | ProcessSettings.__optional_keys__
     assert of_service - of_process == {"machines", "extensions", "outlet", "nft", "dedicated"}
-    assert of_process - of_service == {"app"}
+    assert of_process <= of_service
 
 
 def test_arguments_arrive_unchanged():

@@ -41,6 +41,7 @@ from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_owner, as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -192,10 +193,12 @@ class Recovered:
 
 
 @as_reader(locks=True)
+@expands_app
 def preview(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
     *,
+    app: str | None = None,
     machines: Sequence[StateMachine | Migration] = (),
     extensions: GivenExtensions = (),
     features: Sequence[str] | None = None,
@@ -206,6 +209,7 @@ def preview(
 
     Args:
         path: The data directory of a surviving node.
+        app: The application as "MODULE:NAME", as for `Node.open`.
         machines, extensions: The values that the application passes to `Node.open`.
         features: The features that the application supports. If None, only the library's own features are checked.
 
@@ -257,11 +261,13 @@ def preview(
 
 
 @as_owner()
+@expands_app
 def recover(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
     *,
     confirm: str,
+    app: str | None = None,
     machines: Sequence[StateMachine | Migration] = (),
     extensions: GivenExtensions = (),
     features: Sequence[str] | None = None,
@@ -279,6 +285,7 @@ def recover(
     Args:
         path: The data directory of the survivor. `backup.preview` helps you choose the one with the latest state.
         confirm: The name of the cluster, as a guard against mistakes.
+        app: The application as "MODULE:NAME", as for `Node.open`.
         machines, extensions, features: As for `backup.preview`.
         outlet: The system log that receives the recovery event, as for `Node.open`.
         force: If true, recover even if enough voters answer to form a majority with this node, if a member that

@@ -38,6 +38,7 @@ from raftcluster.internal.system.volumes import mount_points
 from raftcluster.internal.throttling.progress import occasionally
 from raftcluster.internal.timing.time_jumps import LARGE_JUMP_MS, check_today, describe_days
 from raftcluster.lifecycle import machine_record
+from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, summarize
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
 from raftcluster.lifecycle.bootstrap import check_volume, firewall_record, own_addresses
@@ -83,6 +84,7 @@ class Restored:
     """Whether the cluster has mail, which is the same as for the former cluster."""
 
 
+@expands_app
 def restore(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
@@ -92,6 +94,7 @@ def restore(
     listen: Address | str,
     advertise: Address | str | None = None,
     cluster: str | None = None,
+    app: str | None = None,
     product: str = PRODUCT,
     machines: Sequence[StateMachine | Migration] = (),
     extensions: GivenExtensions = (),
@@ -117,6 +120,7 @@ def restore(
         listen, advertise, firewall, reason, author: As for `init`.
         progress: Called with the text of each warning, and with progress messages.
         cluster: The name of the new cluster. Defaults to that of the former cluster.
+        app: The application as "MODULE:NAME", as for `Node.open`.
         product: The application that will run the node. Its name must match the one in the backup.
         machines, extensions: The values that the application will pass to `Node.open`. They must match the tables in
             the backup.

@@ -1,4 +1,4 @@
-"""Locating and importing the MODULE of `--app MODULE:NAME`.
+"""Locating and importing the MODULE of an application's name, MODULE:NAME.
 
 A name such as `shop.cluster` is looked up on the interpreter's normal import path. We do not add the current directory,
 since root may run the command from anywhere. A path such as `./limits.py` names its directory explicitly, and root
@@ -10,15 +10,12 @@ from __future__ import annotations
 import os
 import stat
 import sys
-import traceback
 from collections.abc import Iterator
-from contextlib import redirect_stdout
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 from typing import Final
 
-from raftcluster.cli.common import progress
 from raftcluster.errors import Rejected
 from raftcluster.internal.system.file_status import is_dir, is_file
 
@@ -74,8 +71,7 @@ def _is_package(folder: Path) -> bool:
 
 def _import(name: str) -> ModuleType:
     try:
-        with redirect_stdout(sys.stderr):  # Keep the module's prints out of --json output.
-            return import_module(name)
+        return import_module(name)
     except SystemExit as error:
         remedy = 'move its script code under `if __name__ == "__main__":`'
         raise _refusal(f"{name} exits the process when it is imported", remedy) from error
@@ -83,9 +79,8 @@ def _import(name: str) -> ModuleType:
         remedy = "correct it; the traceback is above"
         if isinstance(error, ModuleNotFoundError) and error.name:
             if f"{name}.".startswith(f"{error.name}."):
-                raise _not_found(name) from error
+                raise _not_found(name) from None
             remedy = f"install its dependencies for {sys.executable}, which runs this command"
-        progress("".join(traceback.format_exception(error)).rstrip())
         raise _refusal(f"importing {name} raised {type(error).__name__}: {error}", remedy) from error
 
 
@@ -129,4 +124,4 @@ def _code_in(folder: Path, seen: set[str]) -> Iterator[Path]:
 
 
 def _refusal(text: str, remedy: str) -> Rejected:
-    return Rejected(f"--app: {text}", subject="app", remedy=remedy)
+    return Rejected(f"cannot load the app: {text}", subject="app", remedy=remedy)
