@@ -32,6 +32,12 @@ from raftcluster.mail.text import printable
 _WATCH_SECONDS = 1.0
 _SKIPPED_LINES = 50
 _EFFECT = click.Choice(["allow", "greylist", "opt-in", "opt-out"], case_sensitive=False)
+_EFFECTS = {
+    "allow": "their mail passes without a wait",
+    "greylist": "their mail must wait",
+    "opt-in": "their mail is greylisted",
+    "opt-out": "their mail is not greylisted",
+}
 _RULES = {
     "": "No entry decides.",
     "listed": "The lists say that the mail is greylisted, whatever else would exempt it.",
@@ -210,6 +216,8 @@ def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
     counts = ", ".join(f"{report[what]} {what}" for what in ("added", "changed", "removed"))
     skipped = report["skipped"]
     output.echo(f"{report['name']}: {report['taken']} {report['about']} entries ({counts}), {len(skipped)} skipped")
+    for effect, count in report["effects"].items():
+        output.echo(f"  {count} with the effect {effect}: {_EFFECTS[effect]}")
     for label, lines in (("", skipped), ("warning: ", report["warnings"])):
         for each in lines[:_SKIPPED_LINES]:
             output.echo(output.text(f"  {label}line {each['line']}: {' '.join(each['text'].split())}: {each['why']}"))
@@ -276,11 +284,20 @@ def drop(name: str, reason: str) -> None:
 
 @lists.command()
 def show() -> None:
-    """List the entries with comment, author and expiry."""
-    output.result(
-        list(pages(full_control().greylist.lists.show, "entries")),
-        lambda found: output.records(*found[0])(found) if found else output.echo("no entries"),
-    )
+    """List the entries with comment, author and expiry.
+
+    An entry that does not match the mail that it appears to has a warning.
+    """
+    output.result(list(pages(full_control().greylist.lists.show, "entries")), _show_entries)
+
+
+def _show_entries(entries: list[dict[str, Any]]) -> None:
+    if not entries:
+        output.echo("no entries")
+        return
+    rows = [{**each, "warning": raftcluster.list_warning(each["kind"], each["pattern"])} for each in entries]
+    has_warning = any(row["warning"] for row in rows)
+    output.records(*(rows if has_warning else entries)[0])(rows)
 
 
 @lists.command()

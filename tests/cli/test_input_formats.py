@@ -209,6 +209,21 @@ def test_greylist_list_output_is_valid_input_for_other_commands(service: Service
     assert run(service, "greylist", "forget", "--sender", "from=<>,").stdout.startswith("1 ")
 
 
+def test_list_commands_name_the_effect_and_mark_stored_mistakes(service: Service, tmp_path: Path) -> None:
+    (tmp_path / "blocked_senders.txt").write_text("a.example\nb.example\nc.example greylist")
+    imported = run(service, "greylist", "lists", "import", str(tmp_path / "blocked_senders.txt")).stdout
+    assert "2 with the effect allow: their mail passes" in imported
+    assert "1 with the effect greylist" in imported
+    assert "warning" not in run(service, "greylist", "lists", "show").stdout.lower()
+
+    uploads = service.node.greylist.lists._internals
+    uploads.put_part(32 * "a", 0, ["allow", "sender", ["smtp:ben@a.example"], [""]])
+    uploads.put_file("old", "", 32 * "a", [["added", [4 * [""]], 1]])
+    shown = run(service, "greylist", "lists", "show").stdout.splitlines()
+    assert ["smtp:ben@" in line for line in shown if "matches no ordinary mail" in line] == [True]
+    assert run(service, "greylist", "lists", "remove", "allow", "sender", "smtp:ben@a.example").exit_code == 0
+
+
 def test_pasted_list_entries_are_normalized_on_add_and_remove(service: Service) -> None:
     def entries() -> set[str]:
         return {f"{each['kind']} {each['pattern']}" for each in service.node.greylist.lists.show()["entries"]}

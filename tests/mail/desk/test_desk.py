@@ -133,7 +133,9 @@ def test_help_desk_can_allowlist_a_deferred_sender(service: Service, web: WebCli
     assert check(node, *mail, client="198.51.100.1") == "pass"
 
 
-@pytest.mark.parametrize("sender", ["", "/.*/", "/.*|@example.net/", "noreply@", "*@example.net", "a@*.example.net"])
+@pytest.mark.parametrize(
+    "sender", ["", "/.*/", "/.*|@example.net/", "noreply@", "*@example.net", "a*@example.net", "a@*.example.net"]
+)
 def test_help_desk_cannot_allowlist_an_empty_sender_or_a_pattern(service: Service, web: WebClient, sender: str) -> None:
     recipient, revision = f"odd{sender.encode().hex()}@example.org", service.node.greylist.lists.revision()
     check(service.node, sender, recipient)

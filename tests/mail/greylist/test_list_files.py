@@ -322,14 +322,15 @@ def test_list_entry_action_is_read_from_the_csv_row(row, pattern, action, effect
     assert len(skipped) == 1 - len(effects)
 
 
-@pytest.mark.parametrize("line", ["a.example;SBL123", "a.example ; greylist", "a.example;greylisting breaks them"])
+@pytest.mark.parametrize("line", ["a.example;SBL123", "a.example ; SBL123", "a.example ; their retries are slow"])
 def test_free_text_after_a_semicolon_is_ignored(line):
     entries, _ = parse(line, "client", "allow")
     assert [effect for effect, _ in entries.values()] == ["allow"]
 
 
-def test_line_that_looks_like_a_header_row_gets_a_warning():
+def test_line_that_looks_like_a_header_row_is_named():
     warnings = []
-    parse('Partners\n"Domain";"Action"\na.example\nde\nunknown\n.gov\nedu OK', "client", "allow", warnings.append)
-    assert [each.line for each in warnings] == [1, 2]
-    assert "title" in warnings[0].why
+    text = 'Partners\n"Domain";"Action"\na.example\nde\nunknown\n.gov\nedu OK'
+    _, skipped = parse(text, "client", "allow", warnings.append)
+    assert [(each.line, "title" in each.why) for each in warnings + skipped] == [(1, True), (2, True)]
+    assert len(skipped) == 1

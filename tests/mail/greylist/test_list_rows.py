@@ -23,6 +23,7 @@ MEANINGS = {
         "DUNNO",
     ],
 }
+SEPARATORS = [",", ";", "\t", ", ", "; ", " ; "]
 NOTES = ["", "Newsletter", "Müller GmbH", "#4711", "a, b; c", 'the "old" one', "two\nlines", "n/a", "7", "OK"]
 
 
@@ -79,19 +80,79 @@ def test_action_keyword_can_be_followed_by_a_comma_or_semicolon(row):
     assert reported_and_parsed(row.format("reject")) == ([1], {})
 
 
-def test_row_with_two_patterns_is_reported():
-    assert reported_and_parsed("a.example,b.example,greylist") == ([1], {"a.example": "greylist"})
+@pytest.mark.parametrize("separator", SEPARATORS)
+@pytest.mark.parametrize(
+    ("about", "cells"),
+    [
+        ("sender", ["anna@partner.example", "ben@supplier.example", "kim@bank.example"]),
+        ("sender", ['"anna@partner.example"', '"ben@supplier.example"']),
+        ("sender", ["anna@partner.example", "Ben Berg <ben@supplier.example>"]),
+        ("sender", ["anna@partner.example", "Orders", "supplier.example"]),
+        ("sender", ["Orders", "anna@partner.example"]),
+        ("sender", ["Address", "Note"]),
+        ("client", ["a.example", "b.example", "greylist"]),
+        ("client", ["a.example", "OK", "b.example"]),
+        ("client", ["a.example OK", "b.example OK"]),
+        ("client", ["a.example", "greylisting breaks them"]),
+        ("client", ["a.example", "spam REJECT"]),
+        ("client", ["192.0.2.0", "255.255.255.0", "Partner"]),
+        ("client", ["198.51.100.0", "24", "Partner"]),
+        ("client", ["198.51.100.0", "Partner", "/24"]),
+        ("client", ["2001:db8::", "48"]),
+        ("client", ["192.0.2.1", "192.0.2.9"]),
+        ("client", ["192.0.2", "198.51.100"]),
+        ("client", ["IP", "Note"]),
+        ("client", ["1", "Acme", "greylist"]),
+    ],
+)
+def test_line_whose_cells_may_be_more_than_a_comment_is_skipped(about, cells, separator):
+    entries, skipped = parse(separator.join(cells), about, "allow")
+    assert (entries, [each.line for each in skipped]) == ({}, [1])
 
 
-@pytest.mark.parametrize("rest", ["Orders", " Orders and bills", '"Orders, bills"', "Orders,28.12.2026", ","])
+@pytest.mark.parametrize("separator", SEPARATORS)
+@pytest.mark.parametrize(
+    "cells",
+    [
+        ["192.0.2.0/24", "24", "Partner"],
+        ["192.0.2.7", "Partner", "4711", "28.12.26"],
+        ["192.0.2", "Partner"],
+        ["unknown", "No name"],
+        ["edu", "OK", "Universities"],
+        ["edu", "# Universities"],
+        ["a.example", "# b.example", ""],
+        ["a.example", "Asked for by anna@b.example"],
+    ],
+)
+def test_line_with_a_plain_comment_is_taken(cells, separator):
+    entries, skipped = parse(separator.join(cells), "client", "allow")
+    assert (entries.keys(), skipped) == (parse(cells[0], "client", "allow")[0].keys(), [])
+
+
+@pytest.mark.parametrize(
+    "action", ["restrictive", "permit_mynetworks", "FILTER smtp:[::1]:25", "WARN odd", "PREPEND X-A: b", "554 no"]
+)
+@pytest.mark.parametrize("gap", ["\t", "\t\t", " \t "])
+def test_other_action_of_a_postfix_table_is_no_comment(gap, action):
+    assert reported_and_parsed(f"a.example{gap}{action}") == ([1], {})
+
+
+def test_aligned_postfix_table_is_read_without_a_warning():
+    table = "a.example\t\tOK\nb.example\tOK\t# was blocked\nc.example\t# d.example\nd.example\tcheck_greylist"
+    effects = {"a.example": "allow", "b.example": "allow", "c.example": "greylist", "d.example": "greylist"}
+    assert reported_and_parsed(table, "greylist") == ([], effects)
+
+
+@pytest.mark.parametrize("rest", ["Orders", " Orders and bills", '"Orders, bills"', "Orders,28.12.2026", ""])
 @pytest.mark.parametrize(
     ("about", "pattern"),
     [("sender", "anna@partner.example"), ("sender", '"anna@partner.example"'), ("recipient", "sales@")]
     + [("client", pattern) for pattern in PATTERNS],
 )
-def test_comma_and_semicolon_both_start_a_comment(about, pattern, rest):
+@pytest.mark.parametrize("separator", ",;\t")
+def test_each_separator_starts_a_comment(about, pattern, rest, separator):
     warnings = []
-    entries, skipped = parse(f"{pattern},{rest}", about, "allow", warnings.append)
+    entries, skipped = parse(f"{pattern}{separator}{rest}", about, "allow", warnings.append)
     assert not skipped
     assert not warnings
     assert entries.keys() == parse(pattern, about, "allow")[0].keys()
@@ -114,13 +175,6 @@ def test_comma_and_semicolon_both_start_a_comment(about, pattern, rest):
 )
 def test_ambiguous_comma_separated_row_is_skipped(line):
     assert reported_and_parsed(line) == ([1], {})
-
-
-@pytest.mark.parametrize("line", ["anna@a.example,bob@b.example", "Orders,anna@a.example"])
-def test_address_that_contains_a_comma_gets_a_warning(line):
-    warnings = []
-    parse(line, "sender", "allow", warnings.append)
-    assert ["comma" in each.why for each in warnings] == [True]
 
 
 def test_comma_inside_an_entry_is_not_parsed_as_a_comment():

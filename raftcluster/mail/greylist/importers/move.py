@@ -28,6 +28,7 @@ from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.rows import InventoryRows
 from raftcluster.mail.greylist.importers.sources import check_text
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting, to_setting
+from raftcluster.mail.greylist.lists.patterns import to_new_pattern
 from raftcluster.mail.greylist.lists.rules import normal_pattern
 from raftcluster.mail.greylist.machine.clients import ClientRecord
 from raftcluster.mail.greylist.machine.record import HEAD
@@ -293,7 +294,8 @@ class _Move:
         valid = {}
         for entry in self._found.entries:
             try:
-                valid[entry["kind"], normal_pattern(entry["kind"], entry["pattern"])] = entry
+                kind = entry["kind"]
+                valid[kind, to_new_pattern(kind, normal_pattern(kind, entry["pattern"]))] = entry
             except Rejected as error:
                 self._found.skip(f"{entry['effect']} {entry['pattern']}", error)
         entries = list(valid.values())

@@ -9,7 +9,7 @@ import os
 import secrets
 import shlex
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import count, islice
 from pathlib import Path
@@ -71,9 +71,10 @@ def load(
 
     Returns:
         A dictionary with `name`, `about`, the `revision` of the lists, and the numbers of entries that were `taken`,
-        `added`, `changed`, `removed` and `kept`. `skipped` lists the lines that were not imported, each with `line`,
-        `text` and `why`. `warnings` lists, in the same form, the lines that were imported but match different mail here
-        than in their original program. `removed_entries` has the `effect`, `kind` and `pattern` of each removed entry.
+        `added`, `changed`, `removed` and `kept`. `effects` counts the taken ones by their effect. `skipped` lists the
+        lines that were not imported, each with `line`, `text` and `why`. `warnings` lists, in the same form, the lines
+        that were imported but match different mail here than in their original program. `removed_entries` has the
+        `effect`, `kind` and `pattern` of each removed entry.
 
     Raises:
         Incomplete: Lines were skipped, and this is no dry run. The others were imported. The error's `result` is the
@@ -110,6 +111,7 @@ def load(
         "name": name,
         "about": about,
         "taken": len(taken),
+        "effects": dict(Counter(each for each, _ in taken.values())),
         "added": new,
         "changed": len(added) - new,
         "removed": len(removed),

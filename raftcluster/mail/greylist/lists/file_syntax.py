@@ -7,7 +7,7 @@ tables, all with one grammar:
 
 A line that would mean something different here than in its original program is skipped, with a reason, because guessing
 could exempt mail that the file rejects. A line that merely matches different mail here is imported with a warning (see
-`pitfalls`). So is a line that may be meant as a spreadsheet row (see `spreadsheet_rows`).
+`pitfalls`). A line may also be a spreadsheet's row (see `spreadsheet_rows`).
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from raftcluster.internal.arguments import to_networks
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.networks import is_plain_network
-from raftcluster.mail.greylist.lists.patterns import to_ascii, to_pattern
+from raftcluster.mail.greylist.lists.patterns import check_matches_mail, to_ascii, to_pattern
 from raftcluster.mail.greylist.lists.pitfalls import list_warning
-from raftcluster.mail.greylist.lists.spreadsheet_rows import Row, read_row, unknown_actions
+from raftcluster.mail.greylist.lists.spreadsheet_rows import Row, further_pattern, read_row, unknown_actions
 
 ABOUT: Final = (rules.CLIENT, rules.SENDER, rules.RECIPIENT)
 
@@ -57,8 +57,7 @@ _OCTETS: Final = re.compile(rf"({_OCTET}(?:\.{_OCTET}){{0,3}})(?:\.|(?:\.\*)*)")
 _GROUPS: Final = re.compile(r"[0-9a-f]{1,4}(?::[0-9a-f]{1,4}){1,6}")
 _DOMAIN: Final = re.compile(r"(?!.{254})(?>(?:[a-z0-9_-]{1,63}+\.)*)[a-z][a-z0-9_-]{0,62}")
 _TITLE_WARNING: Final = "this single word is taken as a top-level domain; if it is a title, put # before it"
-_COMMA_IN_ADDRESS: Final = re.compile(r'[^/",]++,[^@]*+@')
-_COMMA_WARNING: Final = "the comma is taken as part of the address; write one address per line, in the first column"
+_ROW_REMEDY: Final = "write one pattern per line, OK or greylist as its action, and # before a comment"
 _HINTS: Final = {
     rules.CLIENT: ("client", "cidr"),
     rules.SENDER: ("sender",),
@@ -122,15 +121,14 @@ def parse(
             if conditions or keyword in ("if", "endif"):
                 conditions = max(0, conditions + (keyword == "if") - (keyword == "endif"))
                 raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
-            if row and row.separator == "," and row.action_column is None and not _is_entry(written, action, about):
-                written, action, comment = _split_at_commas(row, effect)
+            if row and row.action_column is None:
+                if not _is_entry(written, action, about):
+                    written, action, comment = row.pattern, "", ";".join(filter(None, row.cells))
+                elif written.removesuffix(",") != row.pattern:  # The separator is a part of the pattern.
+                    row = None
             own = _effect(action.strip().lower(), effect) if action else effect
-            doubt = row.doubt(is_allowed=own in (rules.ALLOW, rules.OPT_OUT)) if row else ""
-            if not action and _may_be_title(written):
-                doubt = _TITLE_WARNING
-            elif _COMMA_IN_ADDRESS.match(written):
-                doubt = _COMMA_WARNING
-            for kind, pattern in to_patterns(written, about):
+            doubt = _check_cells(line, row, written, has_action=bool(action.strip()), effect=own)
+            for kind, pattern in _new_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
                     raise Rejected(
@@ -148,7 +146,7 @@ def parse(
             continue
         if doubt:
             on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], doubt))
-        elif row and not action:
+        elif row and not action.strip():
             unnamed[number] = line[: rules.PATTERN_BYTES]
     for number, doubt in unknown_actions(rows):
         if number in unnamed:
@@ -179,17 +177,34 @@ def _is_entry(written: str, action: str, about: str) -> bool:
     """Return True if the pattern and the action are valid as they stand, with any commas in them."""
     try:
         _effect(action.strip().lower(), rules.ALLOW)
-        to_patterns(written, about)
+        _new_patterns(written, about)
     except Rejected:
         return False
     return True
 
 
-def _split_at_commas(row: Row, effect: str) -> tuple[str, str, str]:
-    """Return the pattern, the empty action and the comment of a row. Raises `Rejected` if it may mean more."""
-    if doubt := row.comma_doubt(is_allowed=effect in (rules.ALLOW, rules.OPT_OUT)):
-        raise Rejected(doubt, remedy="write one pattern per line, OK or greylist as its action, and # before a comment")
-    return row.pattern, "", ";".join(filter(None, row.cells))
+def _new_patterns(written: str, about: str) -> list[tuple[str, str]]:
+    """Like `to_patterns`, but also reject a pattern that would match no ordinary mail."""
+    patterns = to_patterns(written, about)
+    for kind, pattern in patterns:
+        check_matches_mail(kind, pattern)
+    return patterns
+
+
+def _check_cells(line: str, row: Row | None, written: str, *, has_action: bool, effect: str) -> str:
+    """Raise `Rejected` if the text after the pattern may be more than an action and a comment.
+
+    Otherwise, return a warning for the line, or an empty string.
+    """
+    if row:
+        ambiguity = row.ambiguity(has_action=has_action, is_allowed=effect in (rules.ALLOW, rules.OPT_OUT))
+    else:
+        ambiguity = further_pattern(written, line[len(written) :])
+    if ambiguity:
+        raise Rejected(ambiguity, remedy=_ROW_REMEDY)
+    if not has_action and _may_be_title(written):
+        return _TITLE_WARNING
+    return row.warning(has_action=has_action) if row else ""
 
 
 def _may_be_title(written: str) -> bool:

@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.dns.nameservers import packed_address
@@ -15,6 +16,13 @@ from raftcluster.mail.greylist.lists.expressions import find_problem
 
 NUMBERS: Final = {str(number): number for number in range(256)}
 """Lookup table for parsing an octet or a prefix length. Stricter and faster than `int`."""
+_PREFIX: Final = re.compile("^(?:smtp|mailto):")
+"""What the export of an address book, or a link, puts before an address."""
+_NOT_IN_LOCAL_PART: Final = re.compile(r'[*\s"(),:;<>@\[\\\]]')
+"""The wildcard, and the characters that a local part may have only in quotes (RFC 5322, 3.2.3)."""
+_QUOTED: Final = re.compile(r'"(?:[^"\\]|\\.)*"')
+_NOT_IN_DOMAIN: Final = re.compile(r"[^\w.\x80-\U0010ffff-]")
+_ADDRESS_LITERAL: Final = re.compile(r"\[[\w.:]+\]")
 
 
 def to_pattern(kind: str, written: object) -> str:
@@ -35,6 +43,51 @@ def to_pattern(kind: str, written: object) -> str:
             remedy="write it in RE2's syntax, without look-around, back references and long repetitions",
         )
     return pattern
+
+
+def to_new_pattern(kind: str, written: object) -> str:
+    """Like `to_pattern`, but also reject a pattern that would match no ordinary mail.
+
+    Entries with such patterns may already be stored, so a removal or a search must use `to_pattern`.
+    """
+    pattern = to_pattern(kind, written)
+    check_matches_mail(kind, pattern)
+    return pattern
+
+
+def check_matches_mail(kind: str, pattern: str) -> None:
+    """Raise `Rejected` if a pattern in normal form would match no ordinary mail."""
+    if mistake := find_mistake(kind, pattern):
+        raise Rejected(f"{kind} {pattern!r:.80} {mistake.problem}", subject=kind, remedy=mistake.remedy)
+
+
+class Mistake(NamedTuple):
+    """Why a pattern matches no ordinary mail, and what to write instead."""
+
+    problem: str
+    remedy: str
+
+
+def find_mistake(kind: str, pattern: str) -> Mistake | None:
+    """Return the mistake in a pattern in normal form that has a character that no ordinary address or name has."""
+    if kind == rules.CLIENT or pattern == "<>" or rules.is_expression(pattern):
+        return None
+    local, at, domain = pattern.rpartition("@")
+    # `normal_sender` itself puts `srs:` before a forwarded address.
+    unquoted = "" if _QUOTED.fullmatch(local) else local.removeprefix("srs:" if kind == rules.SENDER else "")
+    found = _NOT_IN_LOCAL_PART.search(unquoted)
+    if not found and not _ADDRESS_LITERAL.fullmatch(domain):
+        found = _NOT_IN_DOMAIN.search(domain)
+    if not found:
+        return None
+    if _PREFIX.match(pattern):
+        remedy = f"write {_PREFIX.sub('', pattern)}"
+    elif found[0] == "*":
+        escaped = re.sub(r"[.+?^$|(){}\[\]\\]", r"\\\g<0>", to_ascii(pattern))
+        remedy = f"write the regular expression /^{escaped.replace('*', '.*')}{'$' if domain else ''}/"
+    else:
+        remedy = f"write one plain {'address' if at else 'domain'}, or a regular expression as /.../"
+    return Mistake(f"matches no ordinary mail, because {found[0]!r} is taken literally", remedy)
 
 
 def to_ascii(text: str) -> str:

@@ -7,12 +7,14 @@ that the expression no longer matches, the warning quotes the example.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
+from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import is_match
-from raftcluster.mail.greylist.lists.patterns import to_ascii
+from raftcluster.mail.greylist.lists.patterns import find_mistake, to_ascii, to_pattern
 from raftcluster.mail.greylist.machine.rules import normal_sender
 
 _ATOM: Final = re.compile(
@@ -45,6 +47,9 @@ def list_warning(kind: str, pattern: str) -> str:
     if kind == rules.CLIENT_NAME and _ADDRESS.fullmatch(example):
         return "it is compared with the client's name, never with its address: write a network"
     if not is_expression:
+        with suppress(Rejected):
+            if mistake := find_mistake(kind, to_pattern(kind, pattern)):
+                return f"it {mistake.problem}: {mistake.remedy}"
         seen = normal_sender(pattern).decode(errors="replace")
         is_wider = (
             kind == rules.SENDER and seen.rpartition("@")[0] != pattern.encode().lower().decode().rpartition("@")[0]

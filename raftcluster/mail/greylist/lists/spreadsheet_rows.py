@@ -1,10 +1,12 @@
 """Parses a list line as a spreadsheet row, and detects ambiguous rows.
 
-In other list formats a semicolon starts a comment, so a cell counts as the action only if it can be nothing else:
+Commas, semicolons and tabs separate cells alike. A cell is the action only if it can be nothing else, and a comment
+only if it can be neither an action nor a part of the entry:
 
     news.example;Newsletter;greylist         has the action greylist
     spam.example;REJECT too much spam        has a Postfix action, so the line is skipped
-    a.example;greylisting breaks them        has a comment, and gets a warning
+    a.example;greylisting breaks them        may have an action, and is skipped
+    a.example;b.example                      may have a second pattern, and is skipped
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-_ROW: Final = re.compile(r"(?P<pattern>/\S+?/[a-zA-Z]*|[^\s#;,/][^\s#;,]*)(?P<gap>[^\S\t]*)(?P<separator>[;,\t])")
+_ROW: Final = re.compile(r"(?P<pattern>/\S+?/[a-zA-Z]*|[^\s#;,/][^\s#;,]*)[^\S\t]*(?P<separator>[;,\t])")
 _ALLOWING_WORDS: Final = "ok|permit|allow|whitelist|opt-out"
 _GREYLISTING_WORDS: Final = r"gr[ae]ylist\w*|opt-in"
 _OTHER_WORDS: Final = "blacklist|dunno|reject|defer|discard|hold|deny|block"
@@ -30,7 +32,15 @@ _AGAINST_ALLOWING: Final = re.compile(
 _AGAINST_GREYLISTING: Final = re.compile(rf"(?:(?:{_ALLOWING_WORDS})(?:t?ed)?|{_REFUSAL})\b", re.IGNORECASE)
 _YES_OR_NO: Final = re.compile("yes|no|y|n|0|1|true|false|on|off|enabled|disabled|ja|nein|wahr|falsch", re.IGNORECASE)
 """Matches a cell whose meaning depends on its column's title, which could be "greylist" as well as "exempt"."""
-_LIKE_A_PATTERN: Final = re.compile(r"\S+[.:]\S+")
+_POSTFIX_ACTION: Final = re.compile(r"\b(?:REJECT|DEFER|DISCARD|HOLD|DUNNO)\b")
+_OTHER_POSTFIX_ACTION: Final = re.compile(
+    r"[a-z][\w-]*$|\w+_\w|(?i:warn|filter|prepend|redirect|bcc|relay)\b|(?:info|INFO)\b"
+)
+"""Matches the other things that Postfix reads after a tab. A single word may be the name of a restriction class."""
+_SINGLE_WORD: Final = re.compile(r"""["']?(?!(?i:unknown|localhost)\b)[\w-]+["']?""")
+_BARE_ADDRESS: Final = re.compile(r"[0-9.]+|[0-9a-fA-F]*:[0-9a-fA-F:]*")
+_PREFIX_LENGTH: Final = re.compile(r"/[0-9]+|[2-9]|[1-9][0-9]|1[01][0-9]|12[0-8]")
+_PARTIAL_ADDRESS: Final = re.compile(r"[0-9]{1,3}(?:\.[0-9]{1,3}){1,2}\.?")
 _WHOLE_PATTERN: Final = re.compile(
     r"""["'<]? (?: /.+/i? | \S*@\S* | \S+\.[^\W\d][\w-]+\.?
                | \d+(?:\.\d+){3}\S* | \S*::\S* | (?:\w+:){3}\S+ ) ["'>]?""",
@@ -53,40 +63,48 @@ class Row(NamedTuple):
     """Whether the last cell continues on the next line."""
     separator: str
 
-    def doubt(self, *, is_allowed: bool) -> str:
-        """Return a warning if the row may have been misinterpreted, or else an empty string."""
+    @property
+    def notes(self) -> list[str]:
+        """The cells that are neither the action nor empty, each without what follows a `#`."""
+        cells = (cell for column, cell in enumerate(self.cells) if column != self.action_column)
+        return [note for cell in cells if (note := cell.partition("#")[0].strip())]
+
+    def ambiguity(self, *, has_action: bool, is_allowed: bool) -> str:
+        """Return why the notes cannot be taken as a comment, or else an empty string."""
+        notes = self.notes
+        if notes and _SINGLE_WORD.fullmatch(self.pattern) and (self.action_column or not has_action):
+            return f"{self.pattern!r:.40} may be a title or a row number, as it is no whole address, domain or network"
         contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
-        for cell in self.cells:
-            if contradiction.match(cell):
-                return _comment_warning(cell)
-        if self.action_column is None and self.separator != "\t":
-            for cell in self.cells:
-                if _YES_OR_NO.fullmatch(re.split("[#;]", cell)[0].strip()):
-                    return _comment_warning(cell)
+        for note in notes:
+            if contradiction.match(note) or _POSTFIX_ACTION.search(note):
+                return f"{note!r:.40} may be an action"
+        if notes and self.separator == "\t" and not has_action and _OTHER_POSTFIX_ACTION.match(notes[0]):
+            return f"{notes[0]!r:.40} may be an action of Postfix"
+        return further_pattern(self.pattern, ";".join(notes))
+
+    def warning(self, *, has_action: bool) -> str:
+        """Return a warning if the row's action may have been missed, or else an empty string."""
+        answer = next((note for note in self.notes if _YES_OR_NO.fullmatch(note.partition(";")[0].strip())), "")
+        if answer and not has_action:
+            return _comment_warning(answer)
         if self.is_cut:
             return "a cell continues on the next line, where an action would be missed; remove the line break"
-        if re.fullmatch(r'"?[\w-]+"?', self.pattern) and any(map(_LIKE_A_PATTERN.fullmatch, self.cells)):
-            return f"{self.pattern:.40} is taken as the pattern; if that is wrong, move the pattern to the first column"
-        before_action = self.cells[: self.action_column or 0]
-        if second := next(filter(_LIKE_A_PATTERN.fullmatch, before_action), ""):
-            return f"{second!r:.40} is taken as a comment; if it is a pattern, give it a line of its own"
         return ""
 
-    def comma_doubt(self, *, is_allowed: bool) -> str:
-        """Return why the cells after a comma cannot be taken as a comment, or else an empty string.
 
-        Unlike a semicolon, a comma may also separate several patterns, or be a mistyped dot.
-        """
-        if not _WHOLE_PATTERN.fullmatch(self.pattern):
-            return f"{self.pattern!r:.40} before the comma is not a complete address, domain or network"
-        contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
-        for cell in filter(None, self.cells):
-            words = re.split(r"[\s;]+", cell)
-            if any(map(contradiction.match, words)):
-                return f"{cell!r:.40} after the comma may be an action"
-            if _WHOLE_PATTERN.fullmatch(words[0]):
-                return f"{cell!r:.40} after the comma may be another pattern"
-        return ""
+def further_pattern(pattern: str, rest: str) -> str:
+    """Return why the `rest` of a line may hold another pattern, or a part of this `pattern`. Else return ""."""
+    pattern = pattern.strip("\"'")
+    for cell in re.split("[;,\t]", rest[:_ROW_CHARACTERS].partition("#")[0]):
+        first, *others = cell.split() or [""]
+        # A mail program writes an address as `Name <address>`.
+        words = [first, *(word for word in others if word.startswith("<"))]
+        is_partial = _PARTIAL_ADDRESS.fullmatch(pattern) and _PARTIAL_ADDRESS.fullmatch(first)
+        if is_partial or any(map(_WHOLE_PATTERN.fullmatch, words)):
+            return f"{cell.strip()!r:.40} may be another pattern or a netmask"
+        if _BARE_ADDRESS.fullmatch(pattern) and _PREFIX_LENGTH.fullmatch(cell.strip()):
+            return f"{cell.strip()!r} may be the length of a prefix, as in 192.0.2.0/24"
+    return ""
 
 
 def read_row(line: str) -> Row | None:
@@ -99,13 +117,10 @@ def read_row(line: str) -> Row | None:
     # The added line break stays in the last cell only if its quotes are still open.
     written = next(csv.reader([f"{rest}\n"], delimiter=found["separator"], skipinitialspace=True))
     cells = [cell.strip() for cell in written]
-    # A semicolon between spaces starts a comment, and a tab is whitespace in Postfix's tables.
-    is_other_syntax = found["separator"] == "\t" or (found["gap"] and rest.startswith(" "))
-    action_column = None if is_other_syntax else _action_column(cells)
     return Row(
         found["pattern"],
         cells,
-        action_column,
+        _action_column(cells),
         is_cut=any(cell.endswith("\n") for cell in written),
         separator=found["separator"],
     )
@@ -128,7 +143,7 @@ def unknown_actions(rows: dict[int, Row]) -> Iterator[tuple[int, str]]:
     columns = sorted({row.action_column for row in rows.values() if row.action_column is not None})
     for number, row in rows.items():
         cells = [row.cells[column] for column in columns if column < len(row.cells)]
-        unknown = [cell for cell in cells if cell and not _ACTION.fullmatch(cell)]
+        unknown = [cell for cell in cells if cell.partition("#")[0] and not _ACTION.fullmatch(cell)]
         if row.action_column is None and unknown:
             yield number, _comment_warning(unknown[0])
 

@@ -1,0 +1,98 @@
+"""A new entry matches the mail that its author meant, or is refused with a spelling that does."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster import list_warning
+from raftcluster.errors import Rejected
+from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.file_syntax import parse
+from raftcluster.mail.greylist.lists.machine import ListsMachine
+from tests.support.local_host import LocalHost
+
+MISSPELLED = [
+    ("bounce-*@news.example", "bounce-abc@news.example"),
+    ("*-news@bücher.example", "daily-news@xn--bcher-kva.example"),
+    ("a.*.b@news.example", "a.x.b@news.example"),
+    ("SMTP:ben@supplier.example", "ben@supplier.example"),
+    ("mailto:kim@bank.example", "kim@bank.example"),
+    ("mailto:kim@", "kim@bank.example"),
+]
+
+
+@pytest.fixture
+def host():
+    return LocalHost([ListsMachine()])
+
+
+def rule_for(lists, kind, address):
+    mail = {"sender": "s@other.example", "recipient": "r@other.example", kind: address}
+    return lists.test("192.0.2.7", **mail)["rule"]
+
+
+@pytest.mark.parametrize("kind", ["sender", "recipient"])
+@pytest.mark.parametrize(("written", "meant"), MISSPELLED)
+def test_refusal_names_a_spelling_that_matches(host, kind, written, meant):
+    lists = GreylistLists(host)
+    with pytest.raises(Rejected, match="matches no ordinary mail") as caught:
+        lists.add("allow", kind, written)
+    right = caught.value.remedy.split()[-1]
+    entries, (skipped,) = parse(written, kind, "allow")
+    assert not entries
+    assert right in skipped.why
+
+    lists.add("allow", kind, right)
+    assert rule_for(lists, kind, meant) == "allowed"
+    assert rule_for(lists, kind, "someone@news.example") == ""
+
+
+@pytest.mark.parametrize(
+    ("kind", "written"),
+    [
+        ("sender", "a@a.example,b@b.example"),
+        ("sender", "Anna Berg anna@a.example"),
+        ("sender", r"^news\d+@a.example"),
+        ("sender", "anna@a.example?subject=hello"),
+        ("recipient", "sales+*@a.example"),
+        ("sender-domain", "smtp:a.example"),
+        ("client-name", "mx?.a.example"),
+    ],
+)
+def test_pattern_with_a_foreign_character_is_refused(host, kind, written):
+    with pytest.raises(Rejected, match="matches no ordinary mail"):
+        GreylistLists(host).add("allow", kind, written)
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "o'brien@a.example",
+        "a!#$%&/=?^_`{|}~-b@a.example",
+        '"a: b"@a.example',
+        "jörg@bücher.example",
+        "postmaster@[192.0.2.1]",
+        "postmaster@[IPv6:2001:db8::1]",
+        "SRS0=abcd=xy=a.example=anna@forwarder.example",
+        "news+*@a.example",
+    ],
+)
+def test_unusual_but_valid_sender_is_accepted(host, address):
+    lists = GreylistLists(host)
+    lists.add("allow", "sender", address)
+    assert rule_for(lists, "sender", address) == "allowed"
+    (entry,) = lists.show()["entries"]
+    assert list_warning("sender", entry["pattern"]) == ""
+
+
+def test_stored_mistake_has_a_warning_and_can_be_removed(host):
+    lists = GreylistLists(host)
+    host.propose("lists", ["add", [["allow", "sender", "smtp:ben@a.example", "", None]], "", "mx1", "", False])
+    lists._internals.put_part(32 * "a", 0, ["allow", "sender", ["news*@a.example"], [""]])
+    lists._internals.put_file("senders", "", 32 * "a", [["added", [4 * [""]], 1]])
+    warnings = [list_warning(each["kind"], each["pattern"]) for each in lists.show()["entries"]]
+    assert [each.split()[-1] for each in warnings] == ["ben@a.example", r"/^news.*@a\.example$/"]
+
+    lists.remove("allow", "sender", "SMTP:Ben@a.example")
+    lists.remove("allow", "sender", "news*@a.example")
+    assert lists.show()["entries"] == []
