@@ -7,46 +7,85 @@ docs/mail/digest.md says how to install it, and digest.toml explains the setting
 """
 
 import argparse
+import codecs
+import email.policy
 import hashlib
 import logging
+import os
 import re
+import shutil
 import smtplib
+import subprocess
 import sys
 import time
 import tomllib
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import closing, suppress
 from datetime import datetime
 from email.message import EmailMessage
-from email.utils import formatdate
+from email.utils import formataddr, formatdate, parseaddr
+from functools import cached_property
 from itertools import islice
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
+from urllib.parse import urlencode
 
+import idna
 import jinja2
 import msgspec
 import uvicorn
-from fastapi import FastAPI, Form
-from fastapi.responses import HTMLResponse
+from fastapi import FastAPI, Form, Request, Response
+from fastapi.responses import HTMLResponse, RedirectResponse
 from itsdangerous import BadData, URLSafeTimedSerializer
 
-from raftcluster import AlreadyDelivered, Claimed, LeaseHeld, OutcomeUnknown, RaftclusterError, UnknownMessage, Worker
-from raftcluster.types import FoundMessageDict
+from raftcluster import (
+    AlreadyDelivered,
+    Claimed,
+    DeliveryFailed,
+    LeaseHeld,
+    OutcomeUnknown,
+    RaftclusterError,
+    Unavailable,
+    UnknownMessage,
+    Worker,
+)
 
+OUTLINE_PREFIX: Final = "digest/outline/"
+"""A key for each host, with the outline of its Postfix."""
+ROUND_PREFIX: Final = "digest/round/"
+"""A key for each host, with its latest `Round`."""
+SENT_PREFIX: Final = "digest/sent/"
+"""A key for each mailbox. It maps a host to the time before which a digest has listed the mail that this host held."""
 PROGRESS_KEY: Final = "digest/progress"
+"""The `Progress` that release 1.0 has stored."""
 LEASE: Final = "digest"
 LEASE_SECONDS: Final = 30
-SMTP_SECONDS: Final = 10
+LEASE_WAIT_SECONDS: Final = 300
+POSTFIX_SECONDS: Final = 10
 MIN_SECRET_BYTES: Final = 32
 LISTED_IN_MAIL: Final = 50
 LISTED_ON_PAGE: Final = 200
+NAMED_IN_LOG: Final = 20
 TEXT_CHARACTERS: Final = 100
-ATOM: Final = r"[\w&'+=/-]+"
-DOMAIN: Final = r"[\w-]+(?:\.[\w-]+)*"
-PLAIN_ADDRESS: Final = re.compile(rf"(?=[^@]{{1,64}}@){ATOM}(?:\.{ATOM})*@{DOMAIN}")
-"""Senders choose the recipient. With quotes, `%` or `!` in it, Postfix could route the digest to somebody else."""
-UNFINISHED: Final = "the round is not finished, and the next run on any host continues it"
+ATOM: Final = r"(?:(?!=\?)[0-9A-Za-z_#$&'*+/=?^`{|}~-]|[^\s\x00-\x9f\ufffd])+"
+LOCAL_PART: Final = re.compile(rf"{ATOM}(?:\.{ATOM})*")
+"""Senders choose the recipient. With quotes, `%` or `!` in it, Postfix could route the digest to somebody else.
+
+`=?` is left out because it would begin an encoded word in the To header.
+"""
+UNFINISHED: Final = "the round is not finished, and the next run continues it"
+OUTCOMES: Final = {
+    "released": "Released to your mailbox.",
+    "already": "Released earlier, so look in your mailbox.",
+    "claimed": "Another attempt to release it has not ended. Reload this page in two minutes to see the result.",
+    "unknown": "Perhaps released, so look in your mailbox before you try again.",
+    "later": "Not released. Try again in a few minutes, and ask your administrator if that fails too.",
+    "refused": "Not released, and trying again will not help. Ask your administrator.",
+    "dangerous": "Not released, because it contains malware or a forbidden attachment.",
+    "gone": "Not released, because it is no longer held.",
+}
+"""What the page says about a message that was ticked."""
 PAGE_HEADERS: Final = {
     "Content-Security-Policy": (
         "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'"
@@ -56,64 +95,144 @@ PAGE_HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
 }
 
-Address = Annotated[str, msgspec.Meta(pattern=rf"^{PLAIN_ADDRESS.pattern}\Z")]
-Domain = Annotated[str, msgspec.Meta(pattern=rf"^{DOMAIN}\Z")]
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 log = logging.getLogger("digest")
 
 
-class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The content of digest.toml."""
+def ascii_domain(domain: str) -> str:
+    """Return the one spelling in which domains are compared. Raises `ValueError` for what is no domain."""
+    with suppress(idna.IDNAError):
+        encoded = domain.lower() if domain.isascii() else idna.encode(domain, uts46=True).decode()
+        if re.fullmatch(r"[\w-]+(?:\.[\w-]+)*", encoded):
+            return encoded
+    raise ValueError(f"{domain!r} is not a domain")
+
+
+def ascii_address(address: str) -> str:
+    """Return a plain address with its domain in ASCII. Raises `ValueError` for any other text."""
+    name, _, domain = address.rpartition("@")
+    if not LOCAL_PART.fullmatch(name):
+        raise ValueError(f"{address!r} is not a plain address, such as ann@example.org")
+    return f"{name}@{ascii_domain(domain)}"
+
+
+class Settings(msgspec.Struct, forbid_unknown_fields=True):
+    """The content of digest.toml, with all domains in ASCII."""
 
     url: Annotated[str, msgspec.Meta(pattern=r"^https?://[^\s?#]+\Z")]
-    sender: Address
-    domains: Annotated[tuple[Domain, ...], msgspec.Meta(min_length=1)]
+    sender: str
     secret_file: str
-    skip: tuple[Address, ...] = ()
+    domains: tuple[str, ...] = ()
+    skip: tuple[str, ...] = ()
     plus_addressing: bool = True
     period_hours: Annotated[float, msgspec.Meta(gt=0, le=8760)] = 24
-    link_days: Annotated[float, msgspec.Meta(gt=0)] = 14
+    link_days: Annotated[float, msgspec.Meta(ge=0)] = 0
     socket: str = "/run/raftcluster/workers.sock"
     smtp_port: Port = 9780
     page_port: Port = 9785
+
+    def __post_init__(self) -> None:
+        name, address = parseaddr(self.sender)
+        if not (self.sender.isprintable() and self.sender.endswith((address, f"<{address}>")) and address):
+            raise ValueError(f"the sender {self.sender!r} is neither ann@example.org nor Ann <ann@example.org>")
+        if not (address := ascii_address(address)).isascii():
+            raise ValueError(f"not all mail servers accept the sender {address}; use only ASCII before the @")
+        self.sender = formataddr((name, address))
+        self.domains = tuple(map(ascii_domain, self.domains))
+        self.skip = tuple(
+            f"@{ascii_domain(each[1:])}" if each.startswith("@") else ascii_address(each).lower() for each in self.skip
+        )
+
+    @property
+    def sender_address(self) -> str:
+        """The sender without its display name."""
+        return parseaddr(self.sender)[1]
+
+    def without_extension(self, address: str) -> str:
+        """Return the address of the mailbox that gets the mail for an envelope address."""
+        name, _, domain = address.lower().rpartition("@")
+        return f"{(self.plus_addressing and name.partition('+')[0]) or name}@{domain}"
+
+    def mailbox_of(self, address: str) -> str | None:
+        """Return the mailbox for an envelope address in its one spelling, or None if the address is not plain."""
+        with suppress(ValueError):
+            ascii_address(address)  # The extension counts too: Postfix could route ann+x%elsewhere@ to another site.
+            mailbox = ascii_address(self.without_extension(address))
+            return mailbox if mailbox.index("@") <= 64 else None
+        return None
+
+    def skips(self, mailbox: str) -> bool:
+        """Return whether `skip` names a mailbox or its domain."""
+        return mailbox in self.skip or mailbox[mailbox.index("@") :] in self.skip
+
+    def start_of_period(self, ms: int) -> int:
+        """Return the start of the period that contains a time, in local seconds. With 24 hours, that is midnight."""
+        local_seconds = ms // 1000 + time.localtime(ms // 1000).tm_gmtoff
+        return int(local_seconds - local_seconds % (self.period_hours * 3600))
 
 
 class Copy(NamedTuple):
     """A held message, for one of its recipients."""
 
-    mailbox: str
-    message: FoundMessageDict
+    id: str
     number: int
     """The recipient's number, which `release` takes."""
-    is_released: bool
-
-    @property
-    def sender(self) -> str:
-        """The sender as a mail client would show it."""
-        return one_line(self.message["from_header"] or self.message["sender"].decode(errors="replace") or "(no sender)")
-
-    @property
-    def subject(self) -> str:
-        """The subject."""
-        return one_line(self.message["subject"] or "(no subject)")
+    address: str
+    """The recipient as the holder's Postfix has recorded it."""
+    mailbox: str | None
+    state: str
+    """The state of the release: `held`, `claimed`, `delivered` or `failed`."""
+    holder: str
+    """The name of the host that held the message."""
+    captured: int
+    sender: str
+    subject: str
+    is_banned: bool
+    """Whether amavis has found an attachment that the site forbids, such as a program."""
 
     @property
     def arrival(self) -> str:
         """The time at which the message was held, in this host's time zone."""
-        return f"{datetime.fromtimestamp(self.message['captured'] / 1000).astimezone():%Y-%m-%d %H:%M}"
+        return f"{datetime.fromtimestamp(self.captured / 1000).astimezone():%Y-%m-%d %H:%M}"
 
 
-def one_line(text: str) -> str:
-    """Shorten a sender's text, and remove line breaks and invisible characters, such as those that reverse text."""
-    visible = " ".join("".join(each if each.isprintable() else " " for each in text).split())
-    return visible if len(visible) <= TEXT_CHARACTERS else visible[: TEXT_CHARACTERS - 1] + "…"
+def visible(text: str) -> str:
+    """Remove line breaks and invisible characters from a sender's text, such as those that reverse text."""
+    return " ".join("".join(each if each.isprintable() else " " for each in text).split())
+
+
+def shortened(text: str) -> str:
+    """Cut the end off a long text."""
+    return text if len(text) <= TEXT_CHARACTERS else text[: TEXT_CHARACTERS - 1] + "…"
+
+
+def describe_sender(from_header: str, envelope: str) -> str:
+    """Return the From header, and the envelope sender unless that is the header's only address."""
+    header, envelope = visible(from_header), visible(envelope)
+    addresses = [word for word in re.split(r'[\s<>(),;"]+', header) if "@" in word]
+    # A display name or a comment can look like an address, and a cut could leave only that. So all are shown, or none.
+    choices = (header, ", ".join(addresses), "(a very long name)")
+    header = next(each for each in choices if len(each) <= TEXT_CHARACTERS)
+    if not envelope or (addresses == [envelope] and envelope in header):
+        return header or "(no sender)"
+    if len(envelope) > TEXT_CHARACTERS:
+        envelope = "…" + envelope[1 - TEXT_CHARACTERS :]  # The domain is at the end.
+    return f"{header}, sent by {envelope}" if header else envelope
 
 
 def without_links(text: str) -> str:
     """Keep mail clients from making a link of a sender's text, as they do with URLs, domains and Windows shares."""
     # Browsers also accept the East Asian full stops in a domain.
     return re.sub(r"[.:\\。．｡](?=\S)", r"[\g<0>]", text)
+
+
+class Link(NamedTuple):
+    """What a link opens: the mail for an address, except that of the hosts at which it may be somebody else's."""
+
+    address: str
+    unlike_hosts: Collection[str]
+    signed: float
 
 
 class HeldMail:
@@ -123,159 +242,396 @@ class HeldMail:
         self._quarantine = worker.quarantine
         self._settings = settings
 
-    def mailbox_of(self, address: bytes) -> str | None:
-        """Return the mailbox that gets the mail for an envelope address, or None if it gets no digest."""
-        mailbox = address.decode(errors="replace").lower()
-        name, _, domain = mailbox.partition("@")
-        if self._settings.plus_addressing:
-            mailbox = f"{name.partition('+')[0] or name}@{domain}"
-        # The extension counts too: Postfix could route ann+x%elsewhere@ to another site.
-        if not (PLAIN_ADDRESS.fullmatch(mailbox) and PLAIN_ADDRESS.fullmatch(f"{name}@{domain}")):
-            return None
-        # A link must not follow a forward to another site, or reach the readers of a list or an archive.
-        is_local = domain in map(str.lower, self._settings.domains)
-        return mailbox if is_local and mailbox not in map(str.lower, self._settings.skip) else None
+    def copies(self, recipient: str = "", before: str = "") -> Iterator[Copy]:
+        """Yield one copy for each message and mailbox, newest first, unless the search knows it to be malware.
 
-    def copies(self, *, recipient: str = "", since: float = 0.0) -> Iterator[Copy]:
-        """Yield one copy for each message and mailbox, newest first, unless the search knows it to be malware."""
+        With `before`, only the messages that are older than the one with this id count.
+        """
         cursor = ""
         while True:
-            page = self._quarantine.search(
-                cursor, recipient=recipient, since=since, exact=True, consistency="linearizable"
-            )
+            page = self._quarantine.search(cursor, recipient=recipient, exact=True, consistency="linearizable")
             for message in page["messages"]:
-                if not message["malware"]:
-                    yield from self._copies_of(message)
+                if message["malware"] or (before and message["id"] >= before):
+                    continue
+                try:
+                    recipients = self._quarantine.show(message["id"])["recipients"]
+                except UnknownMessage:  # It has expired since the search.
+                    continue
+                copies: dict[str, Copy] = {}
+                for each in recipients:
+                    address = each["address"].decode(errors="replace")
+                    copy = Copy(
+                        id=message["id"],
+                        number=each["number"],
+                        address=address,
+                        mailbox=self._settings.mailbox_of(address),
+                        state=each["state"],
+                        holder=message["node"],
+                        captured=message["captured"],
+                        sender=describe_sender(message["from_header"], message["sender"].decode(errors="replace")),
+                        subject=shortened(visible(message["subject"])) or "(no subject)",
+                        is_banned=message["why"].lower().startswith("x-amavis-alert: banned"),
+                    )
+                    # A message can name a mailbox twice, as ann@ and ann+shop@. One delivery is enough for both.
+                    if (name := copy.mailbox or address) not in copies or copy.state == "delivered":
+                        copies[name] = copy
+                yield from copies.values()
             if not (cursor := page["next"]):
                 return
 
-    def _copies_of(self, message: FoundMessageDict) -> Iterable[Copy]:
-        copies: dict[str, Copy] = {}
-        with suppress(UnknownMessage):  # It has expired since the search.
-            for each in self._quarantine.show(message["id"])["recipients"]:
-                mailbox, is_released = self.mailbox_of(each["address"]), each["state"] == "delivered"
-                # A message can name a mailbox twice, as ann@ and ann+shop@. One delivery is enough for both.
-                if mailbox and (mailbox not in copies or is_released):
-                    copies[mailbox] = Copy(mailbox, message, each["number"], is_released)
-        return copies.values()
-
-    def copies_for(self, mailbox: str) -> Iterator[Copy]:
-        """Yield one mailbox's own copies.
+    def copies_for(self, link: Link, before: str = "") -> Iterator[Copy]:
+        """Yield the copies that a link opens.
 
         The search also finds copies whose ORCPT names the mailbox. Those belong to others, so the envelope decides.
         """
-        return (copy for copy in self.copies(recipient=mailbox) if copy.mailbox == mailbox)
+        mailbox = self._settings.mailbox_of(link.address)
+        if mailbox and not self._settings.skips(mailbox):
+            for copy in self.copies(link.address, before):
+                if copy.mailbox == mailbox and copy.holder not in link.unlike_hosts:
+                    yield copy
+
+    def link_seconds(self) -> float:
+        """Return how long a link works. By default, it outlasts the mail that its digest lists."""
+        return self._settings.link_days * 86400 or self._quarantine.settings()["retention"]
 
     def release(self, copy: Copy) -> str:
-        """Release a copy unless it is malware, and return what to tell its recipient."""
+        """Release a copy unless it is dangerous, and return a key of `OUTCOMES`."""
+        if copy.is_banned and copy.state != "delivered":
+            return "dangerous"
         try:
-            self._quarantine.release(copy.message["id"], copy.number, author=f"digest {copy.mailbox}")
-        except (AlreadyDelivered, Claimed):  # The form was sent twice.
-            return "Already on its way"
+            self._quarantine.release(copy.id, copy.number, author=f"digest {copy.mailbox}")
+        except AlreadyDelivered:
+            return "already"
+        except Claimed:  # The other attempt may still fail, or its host may have died.
+            return "claimed"
         except UnknownMessage:
-            return "No longer held"
+            return "gone"
         except RaftclusterError as error:
             if error.code == "quarantine-malware":  # A search result does not always know of it.
-                return "Not released, because it contains malware"
-            log.warning("cannot release %s to %s: %s", copy.message["id"], copy.mailbox, error)
+                return "dangerous"
+            log.warning("cannot release %s to %s: %s", copy.id, copy.mailbox, error)
             if isinstance(error, OutcomeUnknown):
-                return "Perhaps released, so look in your mailbox before you try again"
-            return "Not released, so try again later"
-        return "Released"
+                return "unknown"
+            # `DeliveryFailed` quotes the server's reply, if there was one.
+            may_pass = isinstance(error, Unavailable | DeliveryFailed) and not re.search(r": 5\d\d ", error.message)
+            return "later" if may_pass else "refused"
+        return "released"
 
 
 class Links:
     """Signed links, each of which opens one mailbox's page at any host. None is stored, so old links keep working."""
 
     def __init__(self, settings: Settings) -> None:
-        secret = Path(settings.secret_file).read_bytes().strip()
+        secret = Path(settings.secret_file).read_bytes()
+        # All hosts must get the same secret, however an editor has saved it.
+        if secret.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            secret = secret.decode("utf-16").encode()
+        secret = secret.removeprefix(codecs.BOM_UTF8).strip()
         if len(secret) < MIN_SECRET_BYTES:
             raise ValueError(f"{settings.secret_file} is too short; fill it with: openssl rand -hex 32")
         self._signer = URLSafeTimedSerializer(secret, salt="digest", signer_kwargs={"digest_method": hashlib.sha256})
         self._settings = settings
 
-    def link_for(self, mailbox: str) -> str:
+    def link_for(self, address: str, unlike_hosts: Iterable[str] = ()) -> str:
         """Return a new link."""
-        return f"{self._settings.url.rstrip('/')}/{self._signer.dumps(mailbox)}/"
+        token = self._signer.dumps(" ".join([address, *sorted(unlike_hosts)]))
+        return f"{self._settings.url.rstrip('/')}/{token}/"
 
-    def mailbox_of(self, token: str) -> str | None:
-        """Return the mailbox for the token in a link, or None if the token is forged or has expired."""
+    def read(self, path: str) -> Link | None:
+        """Return what the link with this path opens, or None if it is forged."""
+        # The token ends the path, so `url` may have a path of its own, whether or not the proxy removes that.
         try:
-            mailbox, signed = self._signer.loads(token, return_timestamp=True)
+            text, signed = self._signer.loads(path.rstrip("/").rpartition("/")[2], return_timestamp=True)
         except BadData:
             return None
-        # The library's own check of the age would refuse a new link from a host whose clock is a second ahead.
-        return str(mailbox) if time.time() - signed.timestamp() < self._settings.link_days * 86400 else None
+        address, *unlike_hosts = text.split(" ")
+        return Link(address, unlike_hosts, signed.timestamp())
+
+
+def run_postfix(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run one of Postfix's programs. Where Postfix is not installed, as in a container, the output is empty."""
+    path = shutil.which(program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/usr/local/sbin")
+    if path is None:
+        return subprocess.CompletedProcess(program, 0, "", "")
+    return subprocess.run([path, *arguments], capture_output=True, text=True, timeout=POSTFIX_SECONDS, check=False)
+
+
+def list_items(text: str) -> list[str]:
+    """Split one of Postfix's lists, in which a table may have braces and a file stands for its content."""
+    items = []
+    for item in re.findall(r"(?:\{(?:[^{}]|\{[^{}]*\})*\}|[^\s,])+", re.sub(r"(?m)(?<!\S)#.*", "", text)):
+        if not item.startswith("/"):
+            items.append(item)
+            continue
+        try:
+            items += list_items(Path(item).read_text(errors="replace"))
+        except OSError as error:
+            log.warning("cannot read Postfix's domains: %s", error)
+    return items
+
+
+def postconf_list(name: str) -> list[str]:
+    """Return the items of one of Postfix's parameters. Raises `OSError` if its configuration cannot be read."""
+    done = run_postfix("postconf", "-xh", name)
+    if done.returncode:
+        raise OSError(done.stderr.strip())
+    return list_items(done.stdout)
+
+
+def is_listed(domain: str, items: list[str]) -> bool:
+    """Return whether one of Postfix's lists has an ASCII domain, in either spelling. The first match decides."""
+    spellings = {domain}
+    with suppress(idna.IDNAError):
+        spellings.add(idna.decode(domain))
+    for item in items:
+        # Only Postfix's daemons may use its proxy, so the table is read directly.
+        pattern = item.removeprefix("!").removeprefix("proxy:")
+        if ":" in pattern:
+            lookups = [run_postfix("postmap", "-q", each, "--", pattern) for each in spellings]
+            is_match = any(each.stdout for each in lookups)
+        else:
+            is_match = pattern.lower() in spellings
+        if is_match:
+            return not item.startswith("!")
+    return False
+
+
+class Postfix:
+    """This host's Postfix."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._is_own: dict[str, bool] = {}
+        self._lists = [postconf_list(name) for name in ("mydestination", "virtual_mailbox_domains", "relay_domains")]
+        destinations, _, relayed = self._lists
+        relayed = sorted(set(relayed) - set(destinations))
+        self.outline = {"relays": relayed, "has_aliases": bool(postconf_list("virtual_alias_maps"))}
+        """What tells a backup MX from its primary. Hosts with equal outlines are alike."""
+
+    def serves(self, domain: str) -> bool:
+        """Return whether a domain is the site's. A link must not follow a forward to another site."""
+        if domain not in self._is_own:
+            self._is_own[domain] = (
+                domain in self._settings.domains
+                or any(is_listed(domain, each) for each in self._lists)
+                or domain == self._name
+            )
+        return self._is_own[domain]
+
+    @cached_property
+    def _name(self) -> str:
+        """The name of the host, with which Postfix completes an alias such as `info: ann` by default."""
+        with closing(self._connect()) as smtp:
+            name = smtp.ehlo()[1].decode(errors="replace").partition("\n")[0].lower()
+            smtp.quit()
+        return name
+
+    def _connect(self) -> smtplib.SMTP:
+        """Connect to the port for released mail. A filter would hold a digest for the subjects that it quotes."""
+        return smtplib.SMTP("127.0.0.1", self._settings.smtp_port, local_hostname="localhost", timeout=POSTFIX_SECONDS)
+
+    def submit(self, mail: EmailMessage, address: str) -> OSError | None:
+        """Hand over a digest, and return the error if that fails. Raises `OSError` if Postfix takes no connection."""
+        with closing(self._connect()) as smtp:
+            try:
+                smtp.ehlo()
+                # DMARC needs a real envelope sender, because nothing signs mail at this port. RET=HDRS keeps the link
+                # out of a bounce.
+                options = ["RET=HDRS"] if smtp.has_extn("dsn") else []
+                smtp.send_message(mail, self._settings.sender_address, [address], options)
+            except OSError as error:
+                return error
+            finally:
+                with suppress(OSError):  # A failure now does not undo the delivery.
+                    smtp.quit()
+        return None
+
+
+def is_permanent(error: OSError) -> bool:
+    """Return whether Postfix has refused a digest for good."""
+    if isinstance(error, smtplib.SMTPRecipientsRefused):
+        return all(code >= 500 for code, _ in error.recipients.values())
+    if isinstance(error, smtplib.SMTPDataError):
+        return error.smtp_code >= 500
+    return isinstance(error, smtplib.SMTPNotSupportedError)
+
+
+class Round(msgspec.Struct):
+    """A host's attempt to send the digests of one period."""
+
+    until: int = 0
+    """The round covers the mail that arrived before this time, in ms of cluster time."""
+    is_finished: bool = False
 
 
 class Progress(msgspec.Struct):
-    """The latest round of digests. It is stored in the cluster, so that any host can finish it."""
+    """The last round of release 1.0, which sent in alphabetical order. Its mail must not be listed again."""
 
-    period: int = 0
-    """The start of the round's period, in seconds since the epoch in local time."""
     since: int = 0
     until: int = 0
-    """The round covers the mail that arrived from `since` until just before `until`, in ms of cluster time."""
     last_mailbox: str = ""
-    """The digests go out in alphabetical order, and have been sent up to this mailbox."""
     is_finished: bool = True
 
+    def listed_until(self, address: str) -> int:
+        """Return the time before which that release has listed the mail for an address."""
+        return self.until if self.is_finished or address <= self.last_mailbox else self.since
 
-def send_digests(worker: Worker, settings: Settings, links: Links) -> None:
-    """Finish an interrupted round, or send this period's round, unless another host does so or has done so."""
-    with suppress(LeaseHeld), worker.lease(LEASE, seconds=LEASE_SECONDS) as lease:
-        stored = worker.config.entry(PROGRESS_KEY, consistency="linearizable")
-        progress = msgspec.convert(stored["value"], Progress) if stored else Progress()
-        revision = stored["revision"] if stored else 0
 
-        def save() -> None:
-            # The revision keeps a sender that was paused beyond its lease from undoing its successor's progress.
-            nonlocal revision
-            value = msgspec.to_builtins(progress)
-            revision = worker.config.set(PROGRESS_KEY, value, author="digest", expect_revision=revision)
+class Sender:
+    """One run of the command `send`.
 
-        if progress.is_finished:
+    An envelope address is valid only at the host that recorded it: a backup MX holds mail for an alias, whereas its
+    primary holds mail for the alias's members. So a host sends a digest to an address for which it has itself held
+    mail. That digest also lists the mail of all hosts that are alike, and such hosts stand in for one that is down.
+    """
+
+    def __init__(self, worker: Worker, settings: Settings, links: Links) -> None:
+        self._worker = worker
+        self._settings = settings
+        self._links = links
+        self._postfix = Postfix(settings)
+        self._sent = 0
+        self._left_out: dict[str, list[str]] = defaultdict(list)
+        """The addresses that got no digest, by reason."""
+        self._has_failed = False
+        self._awaits_other_host = False
+        self._members: set[str] = set()
+        self._reachable: set[str] = set()
+        """The other members to which this host has a link."""
+        self._unlike: set[str] = set()
+        """The members that are not known to be like this host."""
+        self._progress = Progress()
+
+    def run(self) -> bool:
+        """Send what remains of this period's digests. Return False if one has failed for a reason that may pass."""
+        worker, period_of = self._worker, self._settings.start_of_period
+        outline_key, round_key = OUTLINE_PREFIX + worker.name, ROUND_PREFIX + worker.name
+        if self._stored(outline_key, dict, None)[0] != self._postfix.outline:
+            worker.config.set(outline_key, self._postfix.outline, author="digest")
+        with worker.lease(LEASE, seconds=LEASE_SECONDS, wait=LEASE_WAIT_SECONDS) as lease:
             # Cluster time never goes back. So mail with an earlier time than the lease is already there, and all other
             # mail is left to the next round, whatever the hosts' clocks say.
             now = next(each.since for each in worker.lease.list(consistency="linearizable") if each.name == LEASE)
-            period = start_of_period(now / 1000, settings)
-            if period <= progress.period:
-                return
-            progress = Progress(period, since=progress.until, until=now, is_finished=False)
-            save()
+            current, revision = self._stored(round_key, Round, Round())
+            if period_of(now) > period_of(current.until):
+                current = Round(now)
+                revision = self._store(round_key, current, revision)
+            if current.is_finished:
+                return True
+            self._look_at_cluster()
+            by_mailbox: dict[str, list[Copy]] = defaultdict(list)
+            for copy in HeldMail(worker, self._settings).copies():
+                if copy.state != "delivered":
+                    by_mailbox[copy.mailbox or copy.address].append(copy)
+            try:
+                for mailbox, copies in sorted(by_mailbox.items()):
+                    lease.check()
+                    self._serve(mailbox, copies, current.until)
+            finally:
+                self._report()
+            if not (self._has_failed or self._awaits_other_host):
+                self._store(round_key, Round(current.until, is_finished=True), revision)
+            self._forget_all_but(by_mailbox, current.until)
+        return not self._has_failed
 
-        by_mailbox: dict[str, list[Copy]] = defaultdict(list)
-        for copy in HeldMail(worker, settings).copies(since=progress.since // 1000):
-            is_new = progress.since <= copy.message["captured"] < progress.until and not copy.is_released
-            if is_new and copy.mailbox > progress.last_mailbox:
-                by_mailbox[copy.mailbox].append(copy)
+    def _look_at_cluster(self) -> None:
+        members = self._worker.status()["members"]
+        self._members = {each["name"] for each in members}
+        self._reachable = {each["name"] for each in members if each["linked"]} - {self._worker.name}
+        outlines = {name: self._stored(OUTLINE_PREFIX + name, dict, None)[0] for name in self._members}
+        self._unlike = {name for name in self._members if outlines[name] != self._postfix.outline}
+        self._progress, _ = self._stored(PROGRESS_KEY, Progress, Progress())
 
-        sent = 0
-        for mailbox, copies in sorted(by_mailbox.items()):
-            lease.check()
-            sent += submit(compose(settings, mailbox, copies, links.link_for(mailbox), progress), mailbox, settings)
-            # A host that dies just here causes a duplicate. Saving first would lose that digest instead.
-            progress.last_mailbox = mailbox
-            save()
-        progress.is_finished = True
-        save()
-        log.info("sent %d of %d digests", sent, len(by_mailbox))
+    def _serve(self, mailbox: str, copies: list[Copy], until: int) -> None:
+        """Send a mailbox its digest if one is due, or record why not."""
+        period_of = self._settings.start_of_period
+        listed, revision = self._stored(sent_key(mailbox), dict[str, int], {})
+
+        def is_due(copy: Copy) -> bool:
+            by_old_release = self._progress.listed_until(self._settings.without_extension(copy.address))
+            since = max(listed.get(copy.holder, 0), by_old_release)
+            return since <= copy.captured < until and period_of(since) < period_of(until)
+
+        due = list(filter(is_due, copies))
+        if holders := sorted({each.holder for each in due} & self._unlike):
+            self._left_out[f"are left to {', '.join(holders)}"].append(mailbox)
+        if not (due := [each for each in due if each.holder not in self._unlike]):
+            return
+        # Postfix's tables may have only one spelling of an international domain, so this host's own record comes first.
+        usable = [each for each in copies if each.holder not in self._unlike | self._reachable]
+        usable.sort(key=lambda each: each.holder != self._worker.name)
+        domain = mailbox.rpartition("@")[2]
+        if due[0].mailbox is None:
+            self._left_out["have an address that Postfix could route elsewhere"].append(mailbox)
+        elif self._settings.skips(mailbox):
+            self._left_out["are in `skip`"].append(mailbox)
+        elif not usable:
+            self._left_out[f"are left to {', '.join(sorted({each.holder for each in due}))}"].append(mailbox)
+            self._awaits_other_host |= self._postfix.serves(domain)  # That host may die before it sends.
+        elif not self._postfix.serves(domain):
+            self._left_out["are in a domain that neither Postfix nor `domains` names as the site's"].append(mailbox)
+        elif self._submit(self._settings.without_extension(usable[0].address), due):
+            # A host that dies just here causes a duplicate. Storing first would lose that digest instead.
+            for name in (self._members - self._unlike) | {each.holder for each in due}:
+                if period_of(listed.get(name, 0)) < period_of(until):
+                    listed[name] = until
+            self._store(sent_key(mailbox), listed, revision)
+
+    def _submit(self, address: str, copies: list[Copy]) -> bool:
+        mail = compose(self._settings, address, copies, self._links.link_for(address, self._unlike))
+        error = self._postfix.submit(mail, address)
+        if error is None:
+            self._sent += 1
+            return True
+        log.warning("no digest for %s: %s", address, error)
+        self._left_out["were refused" if is_permanent(error) else "have failed for now"].append(address)
+        self._has_failed |= not is_permanent(error)
+        return False
+
+    def _report(self) -> None:
+        for reason, addresses in self._left_out.items():
+            named = ", ".join(shortened(visible(each)) for each in addresses[:NAMED_IN_LOG])
+            if rest := {shortened(visible(each.rpartition("@")[2])) for each in addresses[NAMED_IN_LOG:]}:
+                named += f", and more in {', '.join(sorted(rest))}"
+            log.warning("%d %s: %s", len(addresses), reason, named)
+        log.info("sent %d of %d digests", self._sent, self._sent + sum(map(len, self._left_out.values())))
+
+    def _forget_all_but(self, mailboxes: Iterable[str], until: int) -> None:
+        """Delete the keys of the mailboxes that have no held mail, and have had no digest in this period."""
+        period_of = self._settings.start_of_period
+        for key in set(self._worker.config.keys(SENT_PREFIX)) - set(map(sent_key, mailboxes)):
+            listed, revision = self._stored(key, dict[str, int], {})
+            if all(period_of(each) < period_of(until) for each in listed.values()):
+                self._worker.config.delete(key, author="digest", expect_revision=revision)
+
+    def _stored(self, key: str, kind: Any, default: Any) -> tuple[Any, int]:
+        """Return a key's value as `kind`, and its revision."""
+        entry = self._worker.config.entry(key, consistency="linearizable")
+        try:
+            return (msgspec.convert(entry["value"], kind), entry["revision"]) if entry else (default, 0)
+        except msgspec.ValidationError as error:
+            sys.exit(f"the key {key} is not this program's: {error}; delete it to start afresh")
+
+    def _store(self, key: str, value: object, revision: int) -> int:
+        # The revision keeps a sender that was paused beyond its lease from undoing its successor's progress.
+        return self._worker.config.set(key, msgspec.to_builtins(value), author="digest", expect_revision=revision)
 
 
-def start_of_period(seconds: float, settings: Settings) -> int:
-    """Return the start of the period that contains a time. With 24 hours, that is the last midnight."""
-    local_seconds = seconds + time.localtime(seconds).tm_gmtoff
-    return int(local_seconds - local_seconds % (settings.period_hours * 3600))
+def sent_key(mailbox: str) -> str:
+    """Return a mailbox's key. An address may have characters that a key must not."""
+    return SENT_PREFIX + hashlib.sha256(mailbox.encode()).hexdigest()[:32]
 
 
-def compose(settings: Settings, mailbox: str, copies: list[Copy], link: str, progress: Progress) -> EmailMessage:
+def compose(settings: Settings, address: str, copies: list[Copy], link: str) -> EmailMessage:
     """Return a digest. It is plain text, and has the senders' text only in its body."""
-    mail = EmailMessage()
-    mail["From"], mail["To"], mail["Date"] = settings.sender, mailbox, formatdate(localtime=True)
+    # The sender is encoded already. Folding it again could lose the quotes around a name with a comma.
+    mail = EmailMessage(email.policy.default.clone(refold_source="none"))
+    mail.set_raw("From", settings.sender)
+    mail["To"], mail["Date"] = address, formatdate(localtime=True)
     mail["Subject"] = "1 new message is held" if len(copies) == 1 else f"{len(copies)} new messages are held"
     # A duplicate has the same id, so a mail store that suppresses duplicates drops it.
-    name = hashlib.sha256(mailbox.encode()).hexdigest()[:32]
-    mail["Message-ID"] = f"<digest.{progress.until}.{name}@{settings.sender.partition('@')[2]}>"
+    name = hashlib.sha256(" ".join([address, *(each.id for each in copies)]).encode()).hexdigest()[:32]
+    mail["Message-ID"] = f"<digest.{name}@{settings.sender_address.partition('@')[2]}>"
     mail["Auto-Submitted"] = "auto-generated"
     entries = [
         f"{copy.arrival}\n  From:    {without_links(copy.sender)}\n  Subject: {without_links(copy.subject)}"
@@ -284,40 +640,11 @@ def compose(settings: Settings, mailbox: str, copies: list[Copy], link: str, pro
     if len(copies) > LISTED_IN_MAIL:
         entries.append(f"And {len(copies) - LISTED_IN_MAIL} more.")
     introduction = (
-        f"The spam filter has held mail for {mailbox}. To get any of it, open this page:\n\n{link}\n\n"
+        f"The spam filter has held mail for {address}. To get any of it, open this page:\n\n{link}\n\n"
         "Do not forward this link. Anyone who has it can see what is held for you."
     )
     mail.set_content("\n\n".join([introduction, *entries]) + "\n", cte="quoted-printable")
     return mail
-
-
-def submit(mail: EmailMessage, mailbox: str, settings: Settings) -> bool:
-    """Hand a digest to Postfix's port for released mail. A filter would hold it for the subjects that it quotes.
-
-    Return False if Postfix will never take this digest, which must not hold up the later ones. Raise `OSError` if
-    another attempt may succeed.
-    """
-    smtp = smtplib.SMTP("127.0.0.1", settings.smtp_port, local_hostname="localhost", timeout=SMTP_SECONDS)
-    try:
-        # With an empty envelope sender, neither a bounce nor an automatic reply can pass the link on.
-        smtp.send_message(mail, "", [mailbox])
-    except (smtplib.SMTPNotSupportedError, smtplib.SMTPRecipientsRefused, smtplib.SMTPDataError) as error:
-        if is_temporary(error):
-            raise
-        log.warning("no digest for %s: %s", mailbox, error)
-        return False
-    finally:
-        with suppress(OSError):  # A failure now does not undo the delivery.
-            smtp.quit()
-        smtp.close()
-    return True
-
-
-def is_temporary(error: smtplib.SMTPException) -> bool:
-    """Return whether the server has asked to try again later."""
-    if isinstance(error, smtplib.SMTPRecipientsRefused):
-        return any(code < 500 for code, _ in error.recipients.values())
-    return isinstance(error, smtplib.SMTPResponseException) and error.smtp_code < 500
 
 
 def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
@@ -329,33 +656,47 @@ def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
     def page(status: int, **values: object) -> HTMLResponse:
         return HTMLResponse(templates.get_template("page.html").render(values), status, PAGE_HEADERS)
 
-    def answer(path: str, chosen: set[str]) -> HTMLResponse:
-        # The token ends the path, so `url` may have a path of its own, whether or not the proxy removes that.
-        mailbox = links.mailbox_of(path.rstrip("/").rpartition("/")[2])
-        if mailbox is None:
-            return page(403, problem="This link is not valid, or has expired. Use the link in a newer digest.")
-        outcomes = []
-        try:
-            if chosen:  # The form only selects among the mailbox's own copies.
-                own = [copy for copy in held.copies_for(mailbox) if copy.message["id"] in chosen]
-                outcomes = [(held.release(copy), copy) for copy in own]
-            waiting = (copy for copy in held.copies_for(mailbox) if not copy.is_released)
-            copies = list(islice(waiting, LISTED_ON_PAGE + 1))
-        except RaftclusterError as error:
-            log.warning("cannot list the mail of %s: %s", mailbox, error)
-            return page(503, outcomes=outcomes, problem="The list is not available. Try again in a few minutes.")
-        listed = copies[:LISTED_ON_PAGE]
-        return page(200, mailbox=mailbox, outcomes=outcomes, copies=listed, has_more=len(copies) > len(listed))
+    def open_link(path: str) -> Link | None:
+        link = links.read(path)
+        # The signer's own check of the age would refuse a new link from a host whose clock is a second ahead.
+        return link if link and time.time() - link.signed < held.link_seconds() else None
+
+    def refuse_link() -> HTMLResponse:
+        advice = f"Use the link in a newer digest. If you have none, ask {settings.sender_address} for your mail."
+        return page(403, problem=f"This link is not valid, or has expired. {advice}")
 
     @app.get("/{path:path}")
-    def show(path: str) -> HTMLResponse:
-        """Show the held mail. Link scanners open this, so it changes nothing."""
-        return answer(path, set())
+    def show(path: str, request: Request, before: str = "") -> HTMLResponse:
+        """Show the held mail, and what a release has done. Link scanners open this, so it changes nothing."""
+        query = request.query_params
+        outcomes = [(key, query[key], OUTCOMES[key]) for key in OUTCOMES if re.fullmatch("[0-9]+", query.get(key, ""))]
+        report = {"outcomes": outcomes, "is_unticked": "unticked" in query}
+        try:
+            if not (link := open_link(path)):
+                return refuse_link()
+            copies = list(islice(held.copies_for(link, before), LISTED_ON_PAGE + 1))
+        except RaftclusterError as error:
+            log.warning("cannot list held mail: %s", error)
+            return page(503, **report, problem="The list is not available. Try again in a few minutes.")
+        listed = copies[:LISTED_ON_PAGE]
+        return page(200, **report, mailbox=link.address, copies=listed, before=before, has_more=copies != listed)
 
     @app.post("/{path:path}")
-    def release(path: str, message: Annotated[list[str] | None, Form()] = None) -> HTMLResponse:
+    def release(path: str, message: Annotated[list[str] | None, Form()] = None, before: str = "") -> Response:
         """Release the ticked messages. None is ticked in advance, because some scanners also submit forms."""
-        return answer(path, set(message or ()))
+        chosen = set(message or ())
+        try:
+            if not (link := open_link(path)):
+                return refuse_link()
+            # The form only selects among the mailbox's own copies.
+            own = {copy.id: copy for copy in held.copies_for(link) if copy.id in chosen}
+        except RaftclusterError as error:
+            log.warning("cannot list held mail: %s", error)
+            return page(503, problem="Nothing was released, because the list is not available. Try again later.")
+        outcomes = Counter(held.release(own[each]) if each in own else "gone" for each in sorted(chosen))
+        # After the redirect, a reload shows the present state and does not send the form again.
+        query = {**(outcomes or {"unticked": 1}), **({"before": before} if before else {})}
+        return RedirectResponse(f"?{urlencode(query)}", 303, PAGE_HEADERS)
 
     return app
 
@@ -379,12 +720,13 @@ def main() -> None:
             uvicorn.run(app, host="127.0.0.1", port=settings.page_port, access_log=False)
             return
         try:
-            send_digests(worker, settings, links)
-        except msgspec.ValidationError as error:
-            sys.exit(f"the key {PROGRESS_KEY} is not this program's: {error}; delete it to start afresh")
+            if not Sender(worker, settings, links).run():
+                sys.exit(UNFINISHED)
+        except LeaseHeld:
+            log.info("another host is still sending, so this host's digests are left to its next run")
         except RaftclusterError as error:
             sys.exit(f"{UNFINISHED}: {error}")
-        except OSError as error:
+        except (OSError, subprocess.TimeoutExpired) as error:
             sys.exit(f"{UNFINISHED}: Postfix at 127.0.0.1:{settings.smtp_port}: {error}")
 
 

@@ -27,6 +27,12 @@ def cut(value: object) -> str:
     return text[:MAILLOG_TEXT]
 
 
+def cut_middle(text: str) -> str:
+    """Shorten a text to `MAILLOG_TEXT` characters, and keep both its ends. A From header has its address at one."""
+    half = (MAILLOG_TEXT - 3) // 2
+    return text if len(text) <= MAILLOG_TEXT else f"{text[:half]} … {text[-half:]}"
+
+
 def printable(given: str | bytes) -> str:
     """Truncate the text as `cut` does, and escape invalid bytes and unprintable characters."""
     return escape_unprintable(cut(given))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import html
 import re
-import smtplib
 import subprocess
 import threading
 import time
@@ -28,7 +27,7 @@ from tests.support.digest_site import (
     recipients_at,
     write_settings,
 )
-from tests.support.helpers import PATIENCE_SECONDS, free_ports
+from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
@@ -46,6 +45,16 @@ def noon(monkeypatch):
     time.tzset()
 
 
+@pytest.fixture(autouse=True)
+def main_cf(tmp_path, monkeypatch):
+    """Give the digest a main.cf of the test's own, in case this machine has Postfix."""
+    file = tmp_path / "postfix/main.cf"
+    file.parent.mkdir()
+    file.write_text("mydestination =\n")
+    monkeypatch.setenv("MAIL_CONFIG", str(file.parent))
+    return file
+
+
 @pytest.fixture
 def site(tmp_path):
     with digest_site(tmp_path) as site:
@@ -55,6 +64,9 @@ def site(tmp_path):
 @pytest.fixture
 def three_hosts(tmp_path):
     with digest_site(tmp_path, 3) as site:
+        for node in range(3):  # The hosts learn that they are alike.
+            site.send(node)
+        site.cluster.advance(DAY)
         yield site
 
 
@@ -66,7 +78,18 @@ def browser(site, worker=None):
         response = await application.handle_async_request(request)
         return httpx.Response(response.status_code, headers=response.headers, content=await response.aread())
 
-    return httpx.Client(transport=httpx.MockTransport(lambda each: asyncio.run(call(each))), base_url=site.settings.url)
+    transport = httpx.MockTransport(lambda each: asyncio.run(call(each)))
+    return httpx.Client(transport=transport, base_url=site.settings.url, follow_redirects=True)
+
+
+def notices(page):
+    """Return the role and the text of each notice on a page."""
+    found = re.findall(r'(?s)<p role="(\w+)">(.*?)</p>', page.text)
+    return [(role, " ".join(re.sub("<.*?>", "", text).split())) for role, text in found]
+
+
+def said(outcome, count="1 message"):
+    return ("status" if outcome in ("released", "already") else "alert", f"{count}: {digest.OUTCOMES[outcome]}")
 
 
 def subjects(site):
@@ -87,27 +110,47 @@ def test_commands_send_a_digest_whose_link_releases_the_mail(site, tmp_path):
     message = site.hold("one", ANN, BOB)
     done = run(site.file)
     assert (done.returncode, done.stderr) == (0, "INFO sent 2 of 2 digests\n")
-    assert b"mail from:<>" in site.digests.taken[0].commands[1].lower()
+    assert re.match(rb"mail from:<postmaster@example.org>.* ret=hdrs", site.digests.taken[0].commands[1].lower())
     link = link_in(site.sent()[0])
     with site.page() as client:
-        assert "Released:" in client.post(link, data={"message": message}).text
+        assert notices(client.post(link, data={"message": message})) == [said("released")]
     assert recipients_at(site.releases) == [ANN]
     assert ANN in site.cluster[0].quarantine.show(message).recipients[0].author
     assert link.split("/")[-2] not in (tmp_path / "page.log").read_text()
 
 
-def test_concurrent_senders_send_each_mailbox_one_digest(three_hosts):
+def test_hosts_that_are_alike_send_each_mailbox_one_digest(three_hosts):
     site = three_hosts
     site.hold("one", ANN, BOB, "Ann+shop@Example.org")
-    site.hold("two", "ann+news@example.org", CAT)
-    others = []
-    with ThreadPoolExecutor(2) as pool:
-        before_message(site, 1, lambda: others.extend(pool.map(site.send, (1, 2))))
-        site.send(0)
-        assert len(others) == 2
-        list(pool.map(site.send, (1, 2)))
-    assert subjects(site) == [(ANN, ["two", "one"]), (BOB, ["one"]), (CAT, ["two"])]
-    assert recipients_at(site.digests) == [ANN, BOB, CAT]
+    site.hold("two", "ann+news@example.org", CAT, node=1)
+    with ThreadPoolExecutor(3) as pool:
+        assert all(pool.map(site.send, [0, 1, 2] * 2))
+    assert sorted(subjects(site)) == [(ANN, ["two", "one"]), (BOB, ["one"]), (CAT, ["two"])]
+
+
+def test_digest_goes_through_a_host_that_has_held_mail_for_the_address(three_hosts, caplog):
+    site = three_hosts
+    site.hold("one", ANN, node=1)
+    site.send(0)
+    assert site.sent() == []
+    assert f"1 are left to {site.cluster[1].name}: {ANN}" in caplog.text
+    site.send(1)
+    site.send(0)
+    assert subjects(site) == [(ANN, ["one"])]
+
+
+def test_backup_mx_has_its_own_digest_and_link(three_hosts, monkeypatch):
+    """The backup's digest passes the primary's aliases, so its readers are not only the owner of the mailbox."""
+    site = three_hosts
+    messages = [site.hold("primary", ANN), site.hold("backup", ANN, node=1)]
+    with monkeypatch.context() as patch:
+        patch.setattr(digest, "postconf_list", lambda name: ["example.org"] if name == "relay_domains" else [])
+        site.send(1)
+    site.send(0)
+    assert subjects(site) == [(ANN, ["backup"]), (ANN, ["primary"])]
+    assert [boxes(browser(site).get(link_in(mail)).text) for mail in site.sent()] == [messages[1:], messages[:1]]
+    browser(site).post(link_in(site.sent()[0]), data={"message": messages[0]})
+    assert site.releases.sessions == []
 
 
 def test_later_mail_is_listed_once_in_the_next_period(site):
@@ -125,23 +168,54 @@ def test_later_mail_is_listed_once_in_the_next_period(site):
 
 def test_mail_at_the_boundary_of_two_rounds_is_in_exactly_one(site):
     arrival = site.cluster[0].quarantine.show(site.hold("edge", ANN)).captured
-    for since, until in ((0, arrival), (arrival, arrival + 1), (arrival + 1, arrival + 2)):
-        progress = digest.Progress(since=since, until=until, is_finished=False)
-        site.cluster[0].config.set(digest.PROGRESS_KEY, msgspec.to_builtins(progress))
+    host = site.cluster[0].name
+    for listed, until, expected in ((0, arrival, 0), (arrival + 1, arrival + DAY * 1000, 0), (0, arrival + 1, 1)):
+        site.cluster[0].config.set(digest.sent_key(ANN), {host: listed})
+        site.cluster[0].config.set(digest.ROUND_PREFIX + host, {"until": until})
         site.send()
-        assert subjects(site) == ([(ANN, ["edge"])] if since else [])
+        assert len(site.sent()) == expected
+    site.cluster[0].config.set(digest.sent_key(ANN), {host: arrival})
+    site.cluster.advance(DAY)
+    site.send()
+    assert subjects(site) == [(ANN, ["edge"])] * 2
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_mail_that_release_1_0_has_listed_is_not_listed_again(site, is_finished):
+    since = site.cluster[0].quarantine.show(site.hold("old", ANN, BOB)).captured + 1
+    until = site.cluster[0].quarantine.show(site.hold("last", ANN, BOB)).captured + 1
+    progress = {"period": 1, "since": since, "until": until, "last_mailbox": ANN, "is_finished": is_finished}
+    site.cluster[0].config.set("digest/progress", progress)
+    site.hold("new", ANN, BOB)
+    site.send()
+    assert site.sent() == []
+    site.cluster.advance(DAY)
+    site.send()
+    assert subjects(site) == [(ANN, ["new"]), (BOB, ["new"] if is_finished else ["new", "last"])]
+
+
+def test_key_of_a_mailbox_is_deleted_when_it_has_no_held_mail(site):
+    site.hold("stays", BOB)
+    message = site.hold("goes", ANN)
+    site.send()
+    site.cluster[0].quarantine.discard(message)
+    site.cluster.advance(DAY)
+    site.send()
+    assert site.cluster[0].config.keys(digest.SENT_PREFIX) == [digest.sent_key(BOB)]
 
 
 def test_round_continues_at_another_host_after_its_node_dies(three_hosts):
     site = three_hosts
-    site.hold("one", ANN, BOB, CAT)
+    site.hold("one", ANN, BOB, CAT, node=1)
+    eventually(lambda: site.cluster[2].quarantine.search().messages[0].malware is False, what="the mail is copied")
+    site.send(2)
     before_message(site, 2, lambda: site.cluster.kill(1))
     with Worker(site.cluster.worker(1).path, patience=0.1) as worker, pytest.raises(RaftclusterError):
-        digest.send_digests(worker, site.settings, site.links)
+        digest.Sender(worker, site.settings, site.links).run()
     assert recipients_at(site.digests) == [ANN, BOB]
     site.hold("later", CAT)
     site.cluster.advance(digest.LEASE_SECONDS + 1)
-    site.send(2)
+    eventually(lambda: site.send(2) and len(site.sent()) == 4, what="another host stands in")
     assert subjects(site) == [(mailbox, ["one"]) for mailbox in (ANN, BOB, BOB, CAT)]
     first, second, duplicate, last = (mail["Message-ID"] for mail in site.sent())
     assert second == duplicate
@@ -161,25 +235,82 @@ def test_sender_that_outlives_its_lease_does_not_undo_the_progress(site):
     assert recipients_at(site.digests) == [ANN, ANN, BOB]
 
 
-@pytest.mark.parametrize("step", ["RCPT", "DATA"])
-def test_refused_mailbox_does_not_block_the_others(site, step, caplog):
+@pytest.mark.parametrize("step", ["RCPT", "DATA", "."])
+@pytest.mark.parametrize("answer", ["550 refused", "451 later", ""])
+def test_failed_digest_stops_no_other_and_is_tried_again(site, step, answer, caplog):
+    def answer_for_ann():
+        site.digests.answers = {step: answer} if ANN.encode() in site.digests.sessions[-1].commands[-1] else {}
+
     site.hold("one", ANN, BOB)
-    site.digests.answers[step] = "550 refused"
-    site.digests.before["QUIT"] = site.digests.answers.clear
-    site.send()
-    assert recipients_at(site.digests) == [BOB]
+    site.digests.before["RCPT"] = answer_for_ann
+    is_permanent = answer.startswith("5")
+    assert site.send() == is_permanent
+    assert recipients_at(site.digests)[-1] == BOB
     assert f"no digest for {ANN}" in caplog.text
-
-
-@pytest.mark.parametrize("step", ["RCPT", "DATA"])
-def test_deferred_digest_is_sent_by_the_next_run(site, step):
-    site.hold("one", ANN, BOB)
-    site.digests.answers[step] = "451 later"
-    with pytest.raises(smtplib.SMTPException):
+    site.digests.before.clear()
+    site.digests.sessions.clear()
+    if is_permanent:
         site.send()
-    site.digests.answers.clear()
+        assert site.digests.sessions == []
+        site.cluster.advance(DAY)
+    assert site.send()
+    assert recipients_at(site.digests) == [ANN]
+
+
+def test_mailbox_that_was_left_out_gets_its_digest_once_its_domain_is_listed(site):
+    site.hold("one", "carl@shop.example")
     site.send()
-    assert recipients_at(site.digests) == [ANN, BOB]
+    site.configure(domains=["shop.example"])
+    site.cluster.advance(DAY)
+    site.send()
+    assert subjects(site) == [("carl@shop.example", ["one"])]
+
+
+@pytest.mark.root
+def test_domains_are_taken_from_postfix(site, main_cf):
+    folder = main_cf.parent
+    (folder / "list").write_text("# not.example\nfile.example\n")
+    (folder / "table").write_text("table.example OK\nbücher.example OK\nexcepted.example OK\n")
+    main_cf.write_text(
+        "compatibility_level = 3.6\nmyhostname = MX1.example.org\n"
+        f"mydestination = $myhostname, localhost {folder}/list\n"
+        f"virtual_mailbox_domains = !excepted.example, proxy:texthash:{folder}/table, hash:{folder}/absent\n"
+        "relay_domains = inline:{ inline.example=x, { relay.example = y } }\n"
+    )
+    own = ["mx1.example.org", "localhost", "xn--bcher-kva.example"]
+    own += [f"{name}.example" for name in ("file", "table", "inline", "relay")]
+    site.configure(domains=None)
+    site.hold("one", *(f"ann@{each}" for each in [*own, "not.example", "excepted.example", "example.net"]))
+    site.send()
+    assert recipients_at(site.digests) == sorted(f"ann@{each}" for each in own)
+
+
+def test_mailbox_at_the_name_of_the_server_gets_a_digest(site):
+    site.hold("one", f"ann@test\tORCPT=rfc822;{ANN}")
+    site.send()
+    assert recipients_at(site.digests) == ["ann@test"]
+
+
+@pytest.mark.parametrize("spellings", [("bücher", "xn--bcher-kva"), ("xn--fa-hia", "faß")])
+def test_both_spellings_of_a_domain_are_one_mailbox(site, spellings):
+    listed, other = (f"{each}.example" for each in spellings)
+    site.configure(domains=[listed], sender=f'"Büro, Post" <postmaster@{listed}>')
+    messages = [site.hold("one", f"eva@{listed}"), site.hold("two", f"eva@{other}", "eva@fass.example")]
+    site.send()
+    assert subjects(site) == [(f"eva@{other}", ["two", "one"])]
+    (mail,) = site.sent()
+    assert mail["From"].addresses[0].display_name == "Büro, Post"
+    assert boxes(browser(site).get(link_in(mail)).text) == messages[::-1]
+
+
+def test_every_character_of_a_plain_address_gets_a_digest(site):
+    names = [f"a{each}b" for each in "#$&'*/=?^_`{|}~-"] + ["हिन्दी", "น้ำ"]
+    addresses = sorted(f"{name}@example.org" for name in names)
+    message = site.hold("one", *addresses)
+    site.send()
+    assert recipients_at(site.digests) == [mail["To"] for mail in site.sent()] == addresses
+    client = browser(site)
+    assert all(boxes(client.get(link_in(mail)).text) == [message] for mail in site.sent())
 
 
 @pytest.mark.parametrize(("extension", "expected"), [("SMTPUTF8", ["jörg@example.org"]), ("SIZE", [])])
@@ -190,13 +321,16 @@ def test_international_mailbox_gets_a_digest_if_the_server_can_take_it(site, ext
     assert recipients_at(site.digests) == [*expected, "zoe@example.org"]
 
 
-def test_foreign_skipped_and_routed_addresses_get_no_digest(site):
-    site.configure(skip=["List@example.org"])
+def test_foreign_skipped_and_routed_addresses_are_counted_and_named(site, caplog):
+    site.configure(skip=["List@example.org", "@Lists.example.org"], domains=["example.org", "lists.example.org"])
     names = ["list", "list+x", "eve%example.net", "ann+eve%example.net", "example.net!eve", '"eve@example.net"']
-    names += ["ann.", "ann.+x", "a..b", "x" * 65, "j\udcf6rg"]
-    site.hold("one", *(f"{name}@example.org" for name in names), "eve@example.net", BOB)
-    site.send()
+    names += ["ann.", "ann.+x", "a..b", "x" * 65, "j\udcf6rg", "=?utf-8?q?eve?="]
+    site.hold("one", *(f"{name}@example.org" for name in names), "eve@example.net", "all@lists.example.org", BOB)
+    caplog.set_level("INFO")
+    assert site.send()
     assert recipients_at(site.digests) == [BOB]
+    assert "sent 1 of 14 digests" in caplog.text
+    assert all(each in caplog.text for each in ("eve@example.net", "all@lists", "list@", "eve%example.net@"))
 
 
 def test_extension_names_another_mailbox_without_plus_addressing(site):
@@ -207,16 +341,21 @@ def test_extension_names_another_mailbox_without_plus_addressing(site):
     assert boxes(browser(site).get(site.links.link_for(ANN)).text) == []
 
 
-def test_long_lists_are_cut_and_say_so(site, monkeypatch):
+def test_long_list_is_cut_in_the_mail_and_continues_on_the_next_page(site, monkeypatch):
     monkeypatch.setattr(digest, "LISTED_IN_MAIL", 2)
     monkeypatch.setattr(digest, "LISTED_ON_PAGE", 2)
     messages = [site.hold(subject, ANN) for subject in ("one", "two", "three")]
     site.send()
     assert subjects(site) == [(ANN, ["three", "two"])]
     assert "And 1 more." in site.sent()[0].get_content()
-    page = browser(site).get(site.links.link_for(ANN)).text
+    client, link = browser(site), site.links.link_for(ANN)
+    page = client.get(link).text
     assert boxes(page) == [messages[2], messages[1]]
-    assert "Older messages are not shown" in page
+    older = link + re.search(r'href="(.*)">Older', page)[1]
+    page = client.get(older).text
+    assert (boxes(page), "Older" in page) == ([messages[0]], False)
+    released = client.post(older, data={"message": messages[0]})
+    assert (notices(released), boxes(released.text)) == ([said("released")], [])
 
 
 def test_link_scanner_releases_nothing(site):
@@ -237,7 +376,8 @@ def test_other_users_copies_are_neither_listed_nor_released(site):
     assert subjects(site)[0] == (ANN, ["shared"])
     client, link = browser(site), link_in(site.sent()[0])
     assert boxes(client.get(link).text) == [shared]
-    assert client.post(link, data={"message": [*foreign, "nonsense", shared]}).text.count('role="status"') == 1
+    page = client.post(link, data={"message": [*foreign, "nonsense", shared]})
+    assert notices(page) == [said("released"), said("gone", "4 messages")]
     assert recipients_at(site.releases) == [ANN]
     assert shared in boxes(client.get(site.links.link_for(BOB)).text)
 
@@ -258,6 +398,29 @@ def test_malware_that_the_search_misses_is_not_released(site):
     assert site.releases.sessions == []
 
 
+def test_banned_attachment_is_listed_but_not_released(site):
+    message = site.hold("program", ANN, header=b"X-Amavis-Alert: BANNED, message contains .exe\r\n")
+    page = browser(site).post(site.links.link_for(ANN), data={"message": message})
+    assert (notices(page), boxes(page.text)) == ([said("dangerous")], [])
+    assert "Has a forbidden attachment" in page.text
+    assert site.releases.sessions == []
+
+
+def test_release_redirects_and_the_link_then_marks_the_mail(site):
+    client, link = browser(site), site.links.link_for(ANN)
+    page = client.post(link, data={"message": site.hold("one", ANN)})
+    assert ([each.status_code for each in page.history], page.request.method) == ([303], "GET")
+    reopened = client.get(link)
+    assert (notices(reopened), boxes(reopened.text), "<b>Released</b>" in reopened.text) == ([], [], True)
+
+
+def test_page_says_why_nothing_was_released(site):
+    client, link, message = browser(site), site.links.link_for(ANN), site.hold("one", ANN)
+    assert notices(client.post(link)) == [("alert", "Nothing was released, because no message was ticked.")]
+    site.cluster[0].quarantine.discard(message)
+    assert notices(client.post(link, data={"message": message})) == [said("gone")]
+
+
 def test_double_click_delivers_once(site):
     form = {"message": site.hold("one", ANN, "ann+shop@example.org")}
     link, pages = site.links.link_for(ANN), []
@@ -266,25 +429,27 @@ def test_double_click_delivers_once(site):
     def click_again():
         if not has_clicked_again.is_set():
             has_clicked_again.set()
-            pages.append(browser(site).post(link, data=form).text)
+            pages.append(browser(site).post(link, data=form))
 
     # The second click comes during the delivery, and the third after it.
     site.releases.before["."] = click_again
-    assert "Released:" in browser(site).post(link, data=form).text
-    pages.append(browser(site).post(link, data=form).text)
-    assert ["Already on its way" in page for page in pages] == [True, True]
-    assert boxes(pages[1]) == []
+    assert notices(browser(site).post(link, data=form)) == [said("released")]
+    pages.append(browser(site).post(link, data=form))
+    assert [notices(page) for page in pages] == [[said("claimed")], [said("already")]]
+    assert boxes(pages[1].text) == []
     assert recipients_at(site.releases) == [ANN]
     site.send()
     assert site.sent() == []
 
 
-def test_failed_release_can_be_repeated(site):
+@pytest.mark.parametrize(("answer", "outcome"), [("451 later", "later"), ("", "later"), ("550 no", "refused")])
+def test_failed_release_says_whether_to_repeat_it(site, answer, outcome):
     form, link = {"message": site.hold("one", ANN)}, site.links.link_for(ANN)
-    site.releases.answers["RCPT"] = "451 later"
-    assert "try again later" in browser(site).post(link, data=form).text
+    site.releases.answers["RCPT"] = answer
+    page = browser(site).post(link, data=form)
+    assert (notices(page), "The last release failed" in page.text) == ([said(outcome)], True)
     site.releases.answers.clear()
-    assert "Released:" in browser(site).post(link, data=form).text
+    assert notices(browser(site).post(link, data=form)) == [said("released")]
     assert recipients_at(site.releases) == [ANN]
 
 
@@ -300,6 +465,24 @@ def test_link_outlasts_the_next_digest_until_it_expires(site):
     site.configure(link_days=1e-12)
     assert browser(site).post(old, data={"message": messages}).status_code == 403
     assert site.releases.sessions == []
+
+
+@pytest.mark.parametrize(("retention", "status"), [("30d", 200), ("28d", 403)])
+def test_link_works_as_long_as_mail_is_held(site, monkeypatch, retention, status):
+    site.cluster[0].quarantine.configure({"retention": retention})
+    with monkeypatch.context() as patch:
+        patch.setattr("itsdangerous.TimestampSigner.get_timestamp", lambda _: int(time.time()) - 29 * DAY)
+        link = site.links.link_for(ANN)
+    page = browser(site).get(link)
+    assert (page.status_code, "ask postmaster@example.org" in page.text) == (status, status == 403)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_secret_is_the_same_with_a_byte_order_mark(tmp_path, encoding):
+    settings = msgspec.toml.decode(write_settings(tmp_path).read_bytes(), type=digest.Settings)
+    link = digest.Links(settings).link_for(ANN)
+    (tmp_path / "secret").write_text("\ufeff" + (tmp_path / "secret").read_text(), encoding, newline="\r\n")
+    assert digest.Links(settings).read(link).address == ANN
 
 
 def test_altered_links_are_refused(site, tmp_path):
@@ -358,11 +541,26 @@ def test_hostile_sender_stays_text(site, origin):
     assert not re.search("<b>|\u202e", page)
 
 
+@pytest.mark.parametrize("length", [0, 90, 900, 5000])
+@pytest.mark.parametrize(
+    "form", ['"Boss <boss@example.org> {}" <eve@evil.example>', "eve@evil.example ({} <boss@example.org>)"]
+)
+def test_long_display_name_does_not_hide_the_sender(site, form, length):
+    header = "From: " + form.format("padding\r\n " * (length // 8)) + "\r\n"
+    site.hold("one", ANN, header=header.encode(), sender=b"bounce@list.example")
+    site.send()
+    (mail,) = site.sent()
+    for text in (mail.get_content().replace("[.]", "."), browser(site).get(link_in(mail)).text):
+        assert ("eve@evil.example" in text, "sent by bounce@list.example" in text) == (True, True)
+
+
 def test_page_says_when_its_node_is_down(site):
     with Worker(site.cluster.worker(0).path, patience=0.1) as worker:
         site.cluster.stop(0)
         page = browser(site, worker).get(site.links.link_for(ANN))
+        posted = browser(site, worker).post(site.links.link_for(ANN), data={"message": "0" * 32})
     assert (page.status_code, "Try again" in page.text) == (503, True)
+    assert (posted.status_code, "Nothing was released" in posted.text) == (503, True)
 
 
 @pytest.mark.parametrize(
@@ -370,11 +568,13 @@ def test_page_says_when_its_node_is_down(site):
     [
         ({"url": None}, "missing required field `url`"),
         ({"url": "held.example.org"}, "$.url"),
-        ({"sender": "postmaster@example.org\n"}, "$.sender"),
-        ({"domains": []}, "$.domains"),
+        ({"sender": "postmaster@example.org\n"}, "Ann <ann@example.org>"),
+        ({"sender": "a@example.org, b@example.org"}, "Ann <ann@example.org>"),
+        ({"sender": "postmaster"}, "not a plain address"),
+        ({"sender": "jörg@example.org"}, "only ASCII"),
         ({"domains": "example.org"}, "$.domains"),
-        ({"domains": ["@example.org"]}, "$.domains[0]"),
-        ({"skip": ["list"]}, "$.skip[0]"),
+        ({"domains": ["@example.org"]}, "'@example.org' is not a domain"),
+        ({"skip": ["list"]}, "'list' is not a plain address"),
         ({"period_hours": 0}, "$.period_hours"),
         ({"smtp_port": 70000}, "$.smtp_port"),
         ({"periode": 1}, "unknown field `periode`"),

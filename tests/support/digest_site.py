@@ -53,15 +53,16 @@ def boxes(page: str) -> list[str]:
 
 
 class DigestSite:
-    """A cluster whose first node has the quarantine. Digests arrive at `digests`, and released mail at `releases`."""
+    """A cluster whose nodes have the quarantine. Digests arrive at `digests`, and released mail at `releases`."""
 
     def __init__(self, stack: ExitStack, folder: Path, size: int) -> None:
         self.digests, self.releases = (stack.enter_context(SmtpServer()) for _ in range(2))
         self._folder = folder
-        self._lmtp, self._page_port = free_ports(2)
+        self._page_port, *self._lmtp = free_ports(size + 1)
         self.cluster = stack.enter_context(Cluster(size, replay=False))
-        self.cluster.stop(0)
-        self.cluster.start(0, quarantine=f"127.0.0.1:{self._lmtp}", release=f"127.0.0.1:{self.releases.port}")
+        for node, port in enumerate(self._lmtp):
+            self.cluster.stop(node)
+            self.cluster.start(node, quarantine=f"127.0.0.1:{port}", release=f"127.0.0.1:{self.releases.port}")
         self.configure()
 
     def configure(self, **settings: object) -> None:
@@ -71,11 +72,13 @@ class DigestSite:
         self.settings = msgspec.toml.decode(self.file.read_bytes(), type=digest.Settings)
         self.links = digest.Links(self.settings)
 
-    def hold(self, subject: str, *recipients: str, header: bytes = b"", sender: bytes = b"a@example.net") -> str:
+    def hold(
+        self, subject: str, *recipients: str, header: bytes = b"", sender: bytes = b"a@example.net", node: int = 0
+    ) -> str:
         """Hand a mail to the quarantine as Postfix does, and return its id. Parameters of RCPT follow after a tab."""
         encoded = Header(subject, "utf-8").encode(linesep="\r\n") if not subject.isalnum() else subject
-        before = self._ids()
-        with closing(smtplib.LMTP("127.0.0.1", self._lmtp, local_hostname="mx.test", timeout=60)) as lmtp:
+        before = self._ids(node)
+        with closing(smtplib.LMTP("127.0.0.1", self._lmtp[node], local_hostname="mx.test", timeout=60)) as lmtp:
             lmtp.ehlo()
             lines = [b"MAIL FROM:<%b> SMTPUTF8" % sender]
             for each in recipients:
@@ -86,15 +89,15 @@ class DigestSite:
                 reply = lmtp.getreply()
                 assert reply[0] == 250, (line, reply)
             assert lmtp.data(header + f"Subject: {encoded}\r\nX-Spam: Yes\r\n\r\nthe body\r\n".encode())[0] == 250
-        (new,) = self._ids() - before
+        (new,) = self._ids(node) - before
         self.cluster.advance(0.01)  # A round leaves the mail of its own millisecond to the next one.
         return new
 
-    def _ids(self) -> set[str]:
-        return {each.id for each in self.cluster[0].quarantine.search().messages}
+    def _ids(self, node: int) -> set[str]:
+        return {each.id for each in self.cluster[node].quarantine.search().messages}
 
-    def send(self, node: int = 0) -> None:
-        digest.send_digests(self.cluster.worker(node), self.settings, self.links)
+    def send(self, node: int = 0) -> bool:
+        return digest.Sender(self.cluster.worker(node), self.settings, self.links).run()
 
     def sent(self) -> list[EmailMessage]:
         """Return the digests that the server has received."""
@@ -107,7 +110,7 @@ class DigestSite:
         child = Child("the page", command(self.file, "serve"), self._folder / "page.log")
         try:
             eventually(lambda: child.alive() and "running on" in child.tail(), what="the page is served")
-            with httpx.Client(trust_env=False, timeout=60) as client:
+            with httpx.Client(trust_env=False, timeout=60, follow_redirects=True) as client:
                 yield client
         finally:
             child.stop()

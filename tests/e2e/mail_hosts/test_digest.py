@@ -61,27 +61,26 @@ def test_each_mailbox_gets_its_digest_although_the_sending_host_dies(hosts, syst
         site.send(1, SPAM, *MAILBOXES, header="")
         eventually(lambda: site.files(2) and site.files(3) and not site.queued(), what="all hosts have a copy")
 
-        def progress(number):
-            return site.client(number).config.get(digest.PROGRESS_KEY) or {}
+        def served(number):
+            return len(site.client(number).config.keys(digest.SENT_PREFIX))
+
+        def run_timers(*numbers):
+            runs = [hosts.start(n, "a sender", commands[n]["send"], tmp_path / "senders.log") for n in numbers]
+            for each in runs:
+                stack.callback(each.kill)
+            return {each.process.wait(120) for each in runs} == {0}
 
         # The first host dies in the middle of the round.
         sender = hosts.start(1, "the sender", commands[1]["send"], tmp_path / "sender.log")
         stack.callback(sender.kill)
-        eventually(lambda: sender.alive() and progress(1).get("last_mailbox", "") >= MAILBOXES[10], what="it sends")
+        eventually(lambda: sender.alive() and served(1) > 10, what="it sends")
         sender.kill()
         site.nodes[1].kill()
         eventually(lambda: not site.queued(), what="Postfix has delivered what it took")
         assert len(digests_at(site.postfix[1])) < len(MAILBOXES)
 
         # The timers of the other hosts fire until the lease has expired and the round is finished.
-        def is_finished():
-            runs = [hosts.start(n, "a sender", commands[n]["send"], tmp_path / "senders.log") for n in (2, 3)]
-            for each in runs:
-                stack.callback(each.kill)
-            codes = [each.process.wait(120) for each in runs]
-            return codes == [0, 0] and progress(2)["is_finished"]
-
-        eventually(is_finished, 180, "another host has finished the round")
+        eventually(lambda: run_timers(2, 3) and served(2) == len(MAILBOXES), 180, "another host has finished the round")
         eventually(lambda: not site.queued(), what="the digests are delivered")
         digests = [mail for postfix in site.postfix.values() for mail in digests_at(postfix)]
         assert sorted({mail["Delivered-To"] for mail in digests}) == MAILBOXES
@@ -99,9 +98,9 @@ def test_each_mailbox_gets_its_digest_although_the_sending_host_dies(hosts, syst
         stack.callback(server.stop)
         eventually(lambda: server.alive() and hosts.listens(3, PAGE_PORT, at="127.0.0.1"), what="the page is served")
         assert server.counters.uids().effective == USER.pw_uid
-        with hosts.inside(3), httpx.Client(trust_env=False, timeout=60) as client:
+        with hosts.inside(3), httpx.Client(trust_env=False, timeout=60, follow_redirects=True) as client:
             (message,) = boxes(client.get(link_in(first)).text)
-            assert "Released:" in client.post(link_in(first), data={"message": message}).text
+            assert digest.OUTCOMES["released"] in client.post(link_in(first), data={"message": message}).text
         site.postfix[3].delivered(SPAM)
         eventually(lambda: not site.queued(), what="the queues are empty")
         assert [to for subject, to in site.deliveries() if subject == SPAM] == [first["Delivered-To"]]

@@ -47,12 +47,14 @@ def test_hostile_mail_fits_the_page_and_can_be_released(browser, site, tmp_path,
         for text in ("<script>", "WWWW"):
             page.get_by_text(text).click()
         page.get_by_role("button", name="Release").click()
-        expect(page.get_by_role("status")).to_contain_text(["Released: WWWW", f"Released: {HOSTILE[1]}"])
+        expect(page.get_by_role("status")).to_have_text("2 messages: Released to your mailbox.")
+        page.reload()
+        expect(page.locator(".mail", has_text="Released")).to_contain_text(["WWWW", HOSTILE[1]])
         expect(page.get_by_role("checkbox", checked=False)).to_have_count(len(HOSTILE) - 2)
         page.screenshot(path=tmp_path / "hostile.png", full_page=True)
         assert page.evaluate("document.documentElement.scrollWidth") <= width
         assert page.locator("script, img, u, a").count() == 0
-        assert (dialogs, requests) == ([], {link})
+        assert (dialogs, requests) == ([], {link, f"{link}?released=2"})
         assert_accessible(page)
     assert recipients_at(site.releases) == [ANN, ANN]
 
@@ -72,7 +74,7 @@ def test_picture_for_the_manual(browser, site, tmp_path):
         page.goto(site.links.link_for(ANN))
         page.get_by_label("Invoice").check()
         page.get_by_role("button").click()
-        expect(page.get_by_role("status")).to_have_text("Released: Invoice 2041")
+        expect(page.get_by_role("status")).to_have_text("1 message: Released to your mailbox.")
         page.get_by_label("Photos").check()
         shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
     picture = Path(os.environ.get("PICTURE", tmp_path / "digest.png"))

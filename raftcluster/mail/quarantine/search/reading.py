@@ -25,7 +25,7 @@ from raftcluster.mail.quarantine.machine import (
     UnknownMessage,
     read_message,
 )
-from raftcluster.mail.text import cut
+from raftcluster.mail.text import cut, cut_middle
 
 OpenMessage = Callable[[str], BinaryIO]
 
@@ -145,7 +145,7 @@ def read_heading(beginning: bytes | None, content: Content) -> Heading:
     fields = [(name.lower(), value) for name, value in read_headers(beginning, "from", "subject")]
     authors = ", ".join(value for name, value in fields if name == "from")  # Mail clients differ in which they show.
     subject = next((value for name, value in fields if name == "subject"), "")
-    return Heading(cut(authors), cut(subject))
+    return Heading(cut_middle(authors), cut(subject))
 
 
 def is_kept_by_node(content: Content) -> bool:
