@@ -1,4 +1,4 @@
-"""`raftcluster serve`: runs a node in the foreground, with its policy server and control socket."""
+"""`raftcluster serve`: runs a node in the foreground, with its policy server and its sockets."""
 
 from __future__ import annotations
 
@@ -125,8 +125,19 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     show_default=True,
     help="Address of the policy server for Postfix: inet:HOST:PORT, unix:/PATH, or none.",
 )
-@_option("--deadline", type=Duration(), default="2s", show_default=True, help="Time limit for answering Postfix.")
-@_option("--workers", type=click.Path(), help="Path of a socket for worker programs.")
+@_option(
+    "--deadline",
+    type=Duration(),
+    default=f"{defaults.POLICY_SECONDS:g}s",
+    show_default=True,
+    help="Time limit for answering Postfix.",
+)
+@_option(
+    "--workers",
+    type=click.Path(),
+    help="Path of the socket for worker programs.",
+    show_default="workers.sock in the data directory",
+)
 @_option("--workers-group", help="Group that may use the worker socket, in addition to the node's user and root.")
 @_option("--read-group", help="Group that may read the status.")
 @_option("--change-group", help="Group that may also change the configuration and the greylist.")
@@ -205,7 +216,7 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
 )
 @_option(
     "--give-up-vote/--keep-vote",
-    default=True,
+    default=defaults.GIVE_UP_VOTE,
     show_default=True,
     help="If there are two voters, give up the vote before stopping, so that the other host can work alone.",
 )
@@ -248,6 +259,8 @@ def serve(
     settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
     if no_mail and settings["roster"] is None:
         raftcluster.existing_node(data_directory(), mail=False)  # --no-mail cannot remove mail from a cluster.
+    if settings["workers"] is None:  # `Service` has the default, and would take None for "no socket".
+        del settings["workers"]
     address = None if policy == "none" else policy
     service = raftcluster.Service(
         data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings

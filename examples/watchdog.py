@@ -1,7 +1,7 @@
 """An extension that raises an alarm when a periodic job has not been done in time, on whichever host it should run.
 
-    raftcluster.Service(directory, extensions=[Watchdog], workers=socket)       # in each host's main process
-    raftcluster.Worker(socket).call("watchdog.done", job="backup", within=3600)  # at the end of the job
+    raftcluster.Service(directory, extensions=[Watchdog])                           # in each host's main process
+    raftcluster.Worker(directory).call("watchdog.done", job="backup", within=3600)  # at the end of the job
 
 docs/python/extensions.md explains it.
 """

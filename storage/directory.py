@@ -20,7 +20,7 @@
     control.sock   the control socket
     read.sock      an optional socket for a group of users; with it, the directory has mode 0711
     change.sock    a second optional socket for a group, with the same effect on the mode
-    workers.sock   the worker socket, if the application has put it here
+    workers.sock   the worker socket, unless the application has put it elsewhere
 
 Node extensions may add folders of their own. `node_names` tells the node's entries from an operator's.
 

@@ -19,7 +19,7 @@ from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import forks
-from raftcluster.server.stoppable import LOOK_SECONDS
+from raftcluster.server.stoppable import LOOK_SECONDS, EndReason
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.transport import interpreter
 
@@ -45,6 +45,7 @@ class NodeProcess:
         """True once the node has stopped for whatever reason. `failure` is set before it."""
         self.failure: RaftclusterError | None = None
         """The error that has prevented the start, or has ended the node."""
+        self.end_reason: EndReason | None = None
         self.closing_error: RaftclusterError | None = None
         self._is_closed = False
         self._directory = directory
@@ -102,6 +103,7 @@ class NodeProcess:
             log.critical("%s", self.failure, exc_info=error)
             self.release()
         finally:
+            self.end_reason = self.end_reason or ("stopped" if self.failure is None else "failed")
             self.has_ended = True
             self.start_is_over.set()
 
@@ -135,14 +137,16 @@ class NodeProcess:
                 self.has_started = True
                 self.start_is_over.set()
             case "ended":
-                self.failure = process_protocol.revive_error(value)
+                self.failure = process_protocol.revive_error(value["error"])
+                self.end_reason = value["reason"]
                 self.has_ended = True
             case "closed":
                 self._is_closed = True
+                self.end_reason = value["reason"]
                 if self.has_started:
-                    self.closing_error = process_protocol.revive_error(value)
+                    self.closing_error = process_protocol.revive_error(value["error"])
                 else:
-                    self.failure = process_protocol.revive_error(value)
+                    self.failure = process_protocol.revive_error(value["error"])
 
     def _on_exit(self, code: int) -> None:
         if self._is_closed or self._is_released:

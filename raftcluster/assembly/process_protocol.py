@@ -8,8 +8,8 @@
         log       a log record
         notify    a state for systemd, which accepts one only from the program's own process
         started   the node answers; the value is the line for Postfix
-        ended     the result of `Service.wait`: an error, or None
-        closed    the last word: the error of the start or of closing, or None
+        ended     `Service.wait` is over: its error or None, and the `end_reason`
+        closed    the last word: the error of the start or of closing or None, and the `end_reason`
 
 The arguments do not go on the command line, because a roster contains the cluster's secret.
 

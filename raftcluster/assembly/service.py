@@ -11,7 +11,6 @@ from raftcluster.assembly.node import Node, NodeSettings, mail_features_needed
 from raftcluster.assembly.operations import join
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Refusal
-from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
@@ -26,7 +25,9 @@ log = get_logger("raftcluster.forming")
 
 
 class Service(CoreService[Node]):
-    """A node with its control socket and the servers that you ask for, which run for the duration of a `with` block.
+    """A node with its two sockets and the servers that you ask for, which run for the duration of a `with` block.
+
+    The command line and `Client` use the control socket, and `Worker` uses the worker socket.
 
     Entering the block waits up to 10 s for a quorum before the policy server starts listening. Without a quorum, the
     policy server answers according to the setting `on_unavailable`. `status` works from the start. Entering raises the
@@ -45,8 +46,8 @@ class Service(CoreService[Node]):
         *,
         app: str | None = None,
         policy: str | None = None,
-        deadline: float = limits.CALL_SECONDS,
-        workers: str | os.PathLike[str] | None = None,
+        deadline: float = defaults.POLICY_SECONDS,
+        workers: str | os.PathLike[str] | bool | None = True,
         workers_group: str | int | None = None,
         read_group: str | int | None = None,
         change_group: str | int | None = None,
@@ -55,7 +56,7 @@ class Service(CoreService[Node]):
         product: str = PRODUCT,
         notify: bool = False,
         dedicated: bool = False,
-        give_up_vote: bool = False,
+        give_up_vote: bool = defaults.GIVE_UP_VOTE,
         ready_seconds: float = 0,
         **settings: Unpack[NodeSettings],
     ) -> None:
@@ -67,7 +68,7 @@ class Service(CoreService[Node]):
             policy: The address of the policy server, `inet:HOST:PORT` or `unix:/PATH`; None for no server. The server
                 does not authenticate its clients.
             deadline: The time within which the policy server answers, in seconds.
-            workers: The path of the worker socket; None for no socket.
+            workers: The path of the worker socket; True for `workers.sock` in the data directory; None for no socket.
             workers_group: The name or id of a group that may also open the worker socket.
             read_group: A group that may read the status.
             change_group: A group that may also change the configuration and the greylist.

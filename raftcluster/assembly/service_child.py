@@ -134,7 +134,8 @@ class ServiceChild:
             self._closing.wait()  # Whatever has ended the wait, a service answers until its `with` block is left.
 
     def _report(self, kind: process_protocol.Kind, error: Exception | None) -> None:
-        if not self._parent.send(kind, process_protocol.describe_error(error)) and error is not None:
+        report = {"error": process_protocol.describe_error(error), "reason": self._service and self._service.end_reason}
+        if not self._parent.send(kind, report) and error is not None:
             log.error("the node has failed: %s", error)
 
     def _wait_for_directory(self, path: Path) -> None:

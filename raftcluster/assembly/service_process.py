@@ -19,7 +19,7 @@ from raftcluster.calls.socket_path import WORKERS
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.log_queue import process_queue
-from raftcluster.server.stoppable import Stoppable
+from raftcluster.server.stoppable import EndReason, Stoppable
 from raftcluster.server.supervisor import Supervisor
 
 if TYPE_CHECKING:
@@ -160,6 +160,7 @@ class ServiceProcess(Stoppable):
             self._child.join()
         finally:
             self._child.release()
+            self._was_stopped = False  # The child now says why it has ended, until the next start.
         process_queue().flush()
         if self._child.closing_error is not None:
             raise self._child.closing_error
@@ -169,7 +170,12 @@ class ServiceProcess(Stoppable):
         """The main.cf restriction that makes Postfix use the policy server, or None if there is no policy server."""
         return self._child.postfix_line if hasattr(self, "_child") else None
 
+    def _own_end(self) -> EndReason | None:
+        return self._child.end_reason if hasattr(self, "_child") else None
+
     def _has_ended(self) -> bool:
+        if os.getpid() != self._child.parent:  # Under gevent, a thread that waits is a greenlet, and survives a fork.
+            return False
         if self._child.has_ended and self._child.failure is not None:
             raise self._child.failure
         return self._child.has_ended

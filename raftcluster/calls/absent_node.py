@@ -27,7 +27,7 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
         if is_silent:
             return f"{_HANGS}; run `raftcluster status` for advice"
         if os.path.isdir(path):
-            return f"start the node with ServiceProcess or `--workers {path}/{WORKERS}`, or give {wanted}"
+            return f"start the node as a service; if its worker socket is not {path}/{WORKERS}, give {wanted}"
         return f"start the node, and give {wanted}; `Node.open` alone has no sockets"
 
     from raftcluster.internal.system.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.

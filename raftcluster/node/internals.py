@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -33,4 +34,5 @@ class NodeInternals(NamedTuple):
     supervision: Supervision
     backup_content: Callable[..., Iterator[bytes]]
     bury: Callable[..., str]
+    teardown_thread: Callable[[], threading.Thread | None]
     verification_steps: Callable[[float], Iterator[str | VerificationReport]]

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
 from raftcluster.calls.call import Right
-from raftcluster.calls.socket_path import CONTROL
+from raftcluster.calls.socket_path import CONTROL, WORKERS
 from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.private import internals
@@ -31,7 +31,7 @@ from raftcluster.server.access import group_socket
 from raftcluster.server.call_server import CallServer
 from raftcluster.server.control_server import ControlServer, GroupServer, WaitingServer
 from raftcluster.server.open_files import raise_file_limit
-from raftcluster.server.stoppable import LOOK_SECONDS, Stoppable
+from raftcluster.server.stoppable import LOOK_SECONDS, EndReason, Stoppable
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.status import NodeStatus, OptionalStatus
@@ -57,7 +57,7 @@ class CoreService(Stoppable, Generic[NodeT]):
         self,
         path: str | os.PathLike[str],
         *,
-        workers: str | os.PathLike[str] | None,
+        workers: str | os.PathLike[str] | bool | None,
         workers_group: str | int | None,
         read_group: str | int | None,
         change_group: str | int | None,
@@ -77,7 +77,7 @@ class CoreService(Stoppable, Generic[NodeT]):
         super().__init__()
         self._path = Path(path)
         self._pid = 0
-        self._workers = workers
+        self._workers = self._path / WORKERS if workers is True else workers or None
         self._workers_group = workers_group
         self._groups: dict[Right, str | int | None] = {"read": read_group, "change": change_group}
         self._web_address = None if web is None else to_address(web, "web")
@@ -156,6 +156,9 @@ class CoreService(Stoppable, Generic[NodeT]):
         if os.getpid() == self._pid and not sys.is_finalizing():
             log.info("stopping")
             self._running.close()
+            self._was_stopped = False  # The closed node now says why it has ended, until the next start.
+            if (teardown := internals(self.node).teardown_thread()) is not None:
+                teardown.join()  # The program may use the directory as soon as it has left the block.
             if self._is_started and self.node.failure is None:  # A second start in this process may have left a note.
                 forget_failure(self._path)
 
@@ -200,6 +203,15 @@ class CoreService(Stoppable, Generic[NodeT]):
             note_failure(self._path, self.node.failure)
             raise self.node.failure
         return False
+
+    def _own_end(self) -> EndReason | None:
+        if not self._is_started:
+            return None
+        if internals(self.node).teardown_thread() is not None:
+            return "destroyed"
+        if self.node.failure is not None:
+            return "removed" if isinstance(self.node.failure, Removed) else "failed"
+        return "stopped" if self.node.closed else None
 
     def _answer_while_waiting(self, answering: ExitStack) -> None:
         """Start the servers that report what this host is waiting for. `answering` will close them."""

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import math
+import queue
 import time
 from abc import ABC, abstractmethod
 from contextlib import suppress
-from queue import Empty, SimpleQueue
-from typing import Final
+from typing import Final, Literal
 
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.internal.waiting.wakes import TaskWake
 
 LOOK_SECONDS: Final = 0.5
 
+EndReason = Literal["stopped", "removed", "destroyed", "failed"]
+
 
 class Stoppable(ABC):
     """Lets a program wait until it is told to stop, or until its node has ended."""
 
     def __init__(self) -> None:
-        self._stop: SimpleQueue[bool] = SimpleQueue()
+        # gevent replaces this class, perhaps after this module was imported. The original would block all greenlets.
+        self._stop: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        self._was_stopped = False
         # The tasks in `await_stop`. `stop` removes those that it wakes.
         self._awaiting: set[TaskWake] = set()
 
@@ -27,8 +31,23 @@ class Stoppable(ABC):
     def _has_ended(self) -> bool:
         """Return True if the node was closed or destroyed. If it has failed, raise its error."""
 
+    @abstractmethod
+    def _own_end(self) -> EndReason | None:
+        """Return why the node has ended, or None if it runs or has never started."""
+
+    @property
+    def end_reason(self) -> EndReason | None:
+        """Why the service has ended, or None if it has not. It can also be read after the `with` block.
+
+        The value is `"removed"` if the node was removed from its cluster, `"destroyed"` if the cluster was destroyed,
+        and `"failed"` if `wait` raises any other error than `Removed`. Otherwise it is `"stopped"` once the program has
+        called `stop`, or has left the block.
+        """
+        return self._own_end() or ("stopped" if self._was_stopped else None)
+
     def stop(self) -> None:
         """Make `wait` or `await_stop` return. Safe to call from any thread, and from a signal handler."""
+        self._was_stopped = True
         self._stop.put(True)
         for wake in self._awaiting.copy():
             self._awaiting.discard(wake)
@@ -38,14 +57,16 @@ class Stoppable(ABC):
         """Wait until the service should shut down, for at most `deadline` seconds.
 
         Returns:
-            True after `stop`, or when the node was destroyed with its cluster. False on timeout.
+            True after `stop`, or when the node was destroyed with its cluster; `end_reason` says which. False on
+            timeout.
 
         Raises:
+            Removed: The node was removed from its cluster.
             RaftclusterError: The node has failed with this error.
         """
         end = time.monotonic() + deadline
         while not self._has_ended():
-            with suppress(Empty):
+            with suppress(queue.Empty):
                 return get_within(self._stop, max(0, min(LOOK_SECONDS, end - time.monotonic())))
             if time.monotonic() >= end:
                 return False

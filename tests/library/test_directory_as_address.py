@@ -24,7 +24,7 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def running(directory: str, *, has_workers: bool = True) -> Iterator[Service]:
     (port,) = free_ports(1)
     raftcluster.init(directory, cluster="demo", node="host1", listen=("127.0.0.1", port), mail=False)
-    with Service(directory, workers=f"{directory}/workers.sock" if has_workers else None, ready_seconds=30) as service:
+    with Service(directory, ready_seconds=30, **({} if has_workers else {"workers": None})) as service:
         yield service
 
 
@@ -71,7 +71,7 @@ def test_worker_of_a_node_without_a_worker_socket_says_how_to_get_one(tmp_path: 
     worker = Worker("data", patience=0.05)
     with running("data", has_workers=False), worker, pytest.raises(NotRunning) as caught:
         worker.config.get("shop/greeting")
-    assert f"--workers {tmp_path}/data/workers.sock" in caught.value.remedy
+    assert f"if its worker socket is not {tmp_path}/data/workers.sock" in caught.value.remedy
 
 
 def test_client_of_a_missing_directory_names_that_directory_in_its_advice(tmp_path: Path) -> None:

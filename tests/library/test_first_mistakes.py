@@ -89,7 +89,7 @@ def test_status_explains_how_to_enable_the_control_socket(single: Cluster) -> No
     [
         ("127.0.0.1:9777", "this is a network address"),
         ("http://mx1.example.org/", "this is a network address"),
-        (".", "start the node with ServiceProcess or `--workers "),
+        (".", "start the node as a service; if its worker socket is not "),
         ("workers.sock", "`Node.open` alone has no sockets"),
     ],
 )

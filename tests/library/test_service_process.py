@@ -10,6 +10,7 @@ import os
 import secrets
 import signal
 import socket
+import stat
 import subprocess
 import sys
 import threading
@@ -28,6 +29,8 @@ from raftcluster.assembly.service_process import ProcessSettings
 from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.internal.system.launcher import lock_holder
 from raftcluster.objects import Counter
+from tests.support import commands
+from tests.support.children import Child
 from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -208,13 +211,73 @@ def test_start_without_an_interpreter_names_the_remedy(data):
 
 @pytest.mark.slow
 def test_stop_ends_the_wait_but_not_the_node(kind, data):
-    with kind(data, workers=data / "workers.sock") as service, raftcluster.Worker(data) as worker:
-        assert service.wait(0) is False
+    with kind(data) as service, raftcluster.Worker(data) as worker:
+        assert (service.wait(0), service.end_reason) == (False, None)
         service.stop()
-        assert service.wait() is True
+        assert (service.wait(), service.end_reason) == (True, "stopped")
         threading.Thread(target=service.stop).start()
         assert asyncio.run(service.await_stop()) is True
         assert worker.config.set("key", 1)
+    assert service.end_reason == "stopped"
+    with service:
+        assert service.end_reason is None
+    assert service.end_reason == "stopped"
+
+
+@pytest.mark.usefixtures("default_call_deadlines")
+def test_serve_has_the_defaults_of_service_except_for_the_policy_port(data, monkeypatch):
+    def record(path, **arguments):
+        given.update(arguments)
+        raise raftcluster.Rejected("the arguments are recorded")
+
+    given = {}
+    parameters = inspect.signature(raftcluster.Node).parameters | inspect.signature(Service).parameters
+    monkeypatch.setattr(raftcluster, "Service", record)
+    monkeypatch.delenv("RAFTCLUSTER_NAMESERVERS", raising=False)
+    assert "the arguments are recorded" in commands.run(data, "serve").stderr
+    given["release"] = "{}:{}".format(*given["release"])
+    # `notify` and `dedicated` say that the process runs nothing else.
+    assert {name for name, value in given.items() if value != parameters[name].default} == {
+        "policy",
+        "notify",
+        "dedicated",
+    }
+
+
+@pytest.mark.slow
+def test_both_sockets_are_in_the_directory_and_admit_only_the_owner(kind, data):
+    with kind(data):
+        assert {each.name: stat.S_IMODE(each.stat().st_mode) for each in data.glob("*.sock")} == {
+            "control.sock": 0o600,
+            "workers.sock": 0o600,
+        }
+    with kind(data, workers=data.parent / "w.sock"):
+        assert [each.name for each in data.glob("*.sock")] == ["control.sock"]
+
+
+@pytest.mark.slow
+def test_worker_finds_a_plain_serve_by_its_directory(data, tmp_path):
+    words = [sys.executable, "-m", "raftcluster", "-C", str(data), "serve"]
+    serve = Child("serve", words, tmp_path / "serve.log")
+    try:
+        with raftcluster.Worker(data) as worker:
+            assert worker.config.set("key", 1, deadline=PATIENCE_SECONDS)
+    finally:
+        serve.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("arguments", "voters"), [({}, 1), ({"give_up_vote": False}, 2)], ids=["default", "kept"])
+def test_one_of_two_gives_up_its_vote_unless_told_to_keep_it(kind, arguments, voters, data, tmp_path):
+    with raftcluster.Node.open(data) as staying:
+        token = staying.members.invite("b")
+        listen = ("127.0.0.1", *free_ports(1))
+        raftcluster.join(tmp_path / "b", address=staying._mesh.address, token=token, node="b", listen=listen)
+        with kind(tmp_path / "b", **arguments):
+            eventually(lambda: len(staying.status()["voters"]) == 2, PATIENCE_SECONDS)
+        assert len(staying.status()["voters"]) == voters
+        if voters == 1:
+            assert staying.config.set("key", 1)
 
 
 @pytest.mark.slow
@@ -231,12 +294,13 @@ def test_stop_ends_the_wait_for_the_other_hosts_of_a_roster(kind, rosters, tmp_p
 
 
 @pytest.mark.slow
-def test_roster_forms_a_cluster_and_wait_reports_a_removal_and_the_destruction(rosters, tmp_path):
-    services = {name: ServiceProcess(tmp_path / name, roster=roster) for name, roster in rosters.items()}
+def test_roster_forms_a_cluster_and_wait_reports_a_removal_and_the_destruction(kind, rosters, tmp_path):
+    services = {name: kind(tmp_path / name, roster=roster) for name, roster in rosters.items()}
     with ExitStack() as running, ThreadPoolExecutor(3) as pool:
         list(pool.map(running.enter_context, services.values()))
-        services["a"].worker.config.set("key", 1)
-        assert services["c"].worker.config.get("key", consistency="linearizable") == 1
+        workers = {name: running.enter_context(raftcluster.Worker(tmp_path / name)) for name in "ac"}
+        workers["a"].config.set("key", 1)
+        assert workers["c"].config.get("key", consistency="linearizable") == 1
         client = Client(tmp_path / "a")
         eventually(lambda: len(client.status()["voters"]) == 3, PATIENCE_SECONDS)
 
@@ -244,12 +308,16 @@ def test_roster_forms_a_cluster_and_wait_reports_a_removal_and_the_destruction(r
         with pytest.raises(raftcluster.Removed):
             services["c"].wait(PATIENCE_SECONDS)
         with pytest.raises(raftcluster.Removed):
-            services["c"].worker.config.set("key", 2)
+            workers["c"].config.set("key", 2)
         assert services["b"].wait(0) is False
+        assert [each.end_reason for each in services.values()] == [None, None, "removed"]
 
         words = [sys.executable, "-m", "raftcluster", "-C", tmp_path / "a", "destroy", "--every-node"]
         subprocess.run([*words, "--confirm", "shop"], check=True, timeout=PATIENCE_SECONDS)
         assert [services[name].wait(PATIENCE_SECONDS) for name in "ab"] == [True, True]
+        services["a"].stop()
+        assert [each.end_reason for each in services.values()] == ["destroyed", "destroyed", "removed"]
+    assert [each.end_reason for each in services.values()] == ["destroyed", "destroyed", "removed"]
     assert not (tmp_path / "b/node.json").exists()
 
 
@@ -263,6 +331,7 @@ def test_wait_raises_if_the_node_dies_and_checks_follow_on_unavailable(tmp_path,
         for wait in (service.wait, lambda: asyncio.run(service.await_stop())):
             with pytest.raises(raftcluster.NotRunning, match="killed by signal 9"):
                 wait()
+        assert service.end_reason == "failed"
         verdict = service.worker.greylist.check(**MAIL, deadline=0.1)
         assert (verdict.action, bool(verdict.degraded)) == ("defer", True)
     assert [each.levelname for each in caplog.records if "killed by signal 9" in each.getMessage()] == ["CRITICAL"]

@@ -71,7 +71,7 @@ def with_the_usual_deadline() -> set[Callable[..., Any]]:
         getattr(raftcluster, name)  # A module that is first imported under the patch would keep its deadline forever.
     modules = [m for name, m in sys.modules.items() if name.startswith("raftcluster.") and not name.startswith(PROMPT)]
     kinds = {kind for module in modules for kind in vars(module).values() if inspect.isclass(kind)}
-    calls = {call for kind in kinds for call in vars(kind).values() if inspect.isfunction(call)}
+    calls = {inspect.unwrap(call) for kind in kinds for call in vars(kind).values() if inspect.isfunction(call)}
     return {
         call
         for call in calls

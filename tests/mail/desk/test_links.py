@@ -50,7 +50,8 @@ class WebPair:
 
 
 def serve(path: Path) -> Service:
-    return Service(path, policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=0).__enter__()
+    """Start a service that keeps its vote, so that its stop costs its partner the quorum."""
+    return Service(path, web="127.0.0.1:0", nameservers="none", give_up_vote=False).__enter__()
 
 
 def session_status(web: WebClient, token: str) -> int:
