@@ -18,11 +18,15 @@ def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> A
     A program that loads this entry point may pass the arguments of a click command. With `args`, it keeps its handlers.
     """
     # On other systems, `main` reports an error.
-    if args is None and sys.platform == "linux" and command_name(sys.argv[1:]) == "serve":
-        # `serve` replaces these handlers before it starts anything that it would have to close or undo.
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: os._exit(0))
-        signal.signal(signal.SIGHUP, lambda *_: None)  # Child processes would inherit SIG_IGN.
+    if args is None and sys.platform == "linux":
+        # If the parent ignores SIGCHLD, this process does too, and every program that it runs would seem to succeed.
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        if command_name(sys.argv[1:]) == "serve":
+            # `serve` replaces these handlers before it starts anything that it would have to close or undo.
+            for number in (signal.SIGTERM, signal.SIGINT):
+                signal.signal(number, lambda *_: os._exit(0))
+            signal.signal(signal.SIGHUP, lambda *_: None)  # Child processes would inherit SIG_IGN.
+            signal.pthread_sigmask(signal.SIG_SETMASK, ())  # The parent may have blocked the signals that stop it.
 
     from raftcluster.cli.main import main
 

@@ -16,6 +16,16 @@ from raftcluster.errors import Refusal
 
 REMEDY: Final = "specify a Python interpreter that can import raftcluster: raftcluster.set_interpreter(PATH)"
 _PACKAGES: Final = ("raftcluster", "cryptography", "_cffi_backend", "msgpack")
+_FLAGS: Final = {
+    "bytes_warning": "-b",
+    "dont_write_bytecode": "-B",
+    "ignore_environment": "-E",
+    "isolated": "-I",
+    "no_site": "-S",
+    "no_user_site": "-s",
+    "optimize": "-O",
+}
+"""The option for each attribute of `sys.flags` that changes what a program imports, or how it runs."""
 
 _chosen: str | None = None
 
@@ -76,7 +86,17 @@ def command_with_own_imports(program: str) -> list[str]:
 if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:
     sys.path[:] = dict.fromkeys({folders!a} + sys.path)
 """
-    return [executable(), "-P", "-c", prelude + program]
+    # The options of an embedded or frozen Python, or those of another interpreter, say nothing about this one.
+    flags = own_flags() if executable() == sys.executable else []
+    return [executable(), *flags, "-P", "-c", prelude + program]
+
+
+def own_flags() -> list[str]:
+    """Return the options with which this process's interpreter was started, except those for an interactive session."""
+    flags = [option for name, option in _FLAGS.items() for _ in range(getattr(sys.flags, name))]
+    flags += [f"-W{each}" for each in sys.warnoptions]
+    options = sys._xoptions  # noqa: SLF001 - It is documented.
+    return flags + [f"-X{name}" if value is True else f"-X{name}={value}" for name, value in options.items()]
 
 
 def _package_folders() -> list[str]:

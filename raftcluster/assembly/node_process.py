@@ -27,6 +27,11 @@ log = get_logger("raftcluster.service")
 
 PROGRAM: Final = "from raftcluster.cli.serve_child import main; main()"
 """Python source for the child. Its arguments are the descriptor for its reports and, for `ps`, the data directory."""
+KILL_SECONDS: Final = 60
+"""How long the child may take to obey an order to end.
+
+That is longer than a node waits for its own threads, and shorter than the 90 s after which systemd kills the program.
+"""
 _READ_BYTES: Final = 65_536
 _STANDARD_STREAMS: Final = 3
 
@@ -47,6 +52,7 @@ class NodeProcess:
         """The error that has prevented the start, or has ended the node."""
         self.end_reason: EndReason | None = None
         self.closing_error: RaftclusterError | None = None
+        self._has_exited = threading.Event()
         self._is_closed = False
         self._directory = directory
         self._supervisor = supervisor
@@ -75,7 +81,7 @@ class NodeProcess:
             self._lock = until_release.pop_all()
             until_read.pop_all()  # The reader closes its pipe.
         with closed_on_error(self._lock):
-            self._reader = run_on_thread("raftcluster-child", self._follow)
+            run_on_thread("raftcluster-child", self._follow)
 
     def send(self, kind: process_protocol.Kind, value: object = None) -> None:
         """Send a message to the child. It is harmless if the child has exited, or is released."""
@@ -88,8 +94,23 @@ class NodeProcess:
         self._lock.close()
 
     def join(self) -> None:
-        """Wait until the process has exited, and all its log records are queued."""
-        self._reader.result()
+        """Wait until the process has exited and all its log records are queued. It must have been told to end."""
+        self._wait_or_kill(self._has_exited)
+
+    def stop_starting(self) -> None:
+        """Tell the child to give up its start, and wait until the start is over."""
+        self.send("stop")
+        self._wait_or_kill(self.start_is_over)
+
+    def _wait_or_kill(self, event: threading.Event) -> None:
+        """Wait for an event that the child's exit also sets, and kill the child if that takes `KILL_SECONDS`."""
+        # Unlike one long wait, these steps do not count the time for which the host was suspended.
+        if not any(event.wait(LOOK_SECONDS) for _ in range(round(KILL_SECONDS / LOOK_SECONDS))):
+            log.critical(
+                "killing the node's process %d, which has not stopped in %d s", self._process.pid, KILL_SECONDS
+            )
+            self._process.kill()
+            event.wait()
 
     def _follow(self) -> None:
         try:
@@ -106,6 +127,7 @@ class NodeProcess:
             self.end_reason = self.end_reason or ("stopped" if self.failure is None else "failed")
             self.has_ended = True
             self.start_is_over.set()
+            self._has_exited.set()
 
     def _lines(self) -> Iterator[bytes]:
         """Yield the child's reports until it has exited."""

@@ -9,14 +9,15 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.assembly import process_protocol, service_process
+from raftcluster.assembly import process_protocol, service_process, watchdog
 from raftcluster.assembly.service import Service
 from raftcluster.internal.concurrency.threads import log_error, run_on_thread
+from raftcluster.internal.private import internals
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.reporting.loggers import QueuedHandler, get_logger
@@ -24,11 +25,14 @@ from raftcluster.internal.system import forks
 from raftcluster.internal.system.launcher import lock_holder
 from raftcluster.lifecycle.last_failure import noting_failure
 from raftcluster.server.supervisor import Supervisor
+from raftcluster.transport import interpreter
 
 log = get_logger("raftcluster.service")
 
 ENDING_SECONDS: Final = 20
 """How long the process may outlive its program or its node. Giving up a vote takes up to half of this time."""
+_PREDECESSOR_SECONDS: Final = ENDING_SECONDS + 10
+"""How long a start waits for the node of a killed program, whose watchdog may be late on a busy host."""
 _LOCK_LOOK_SECONDS: Final = 0.05
 _STANDARD_INPUT: Final = 0
 
@@ -98,7 +102,7 @@ class ServiceChild:
     def run(self) -> None:
         """Run the node, and report its start and its end to the parent."""
         _leave_signals_to_parent()
-        with process_queue().running():
+        with _watched(), process_queue().running():
             run_on_thread("raftcluster-parent", self._end_with_parent).add_done_callback(log_error)
             error = None
             try:
@@ -106,7 +110,6 @@ class ServiceChild:
             except Exception as failure:  # noqa: BLE001 - The parent raises it.
                 error = failure
             self._report("closed", error)
-        signal.alarm(ENDING_SECONDS)  # The application may have started a thread for which Python waits at exit.
 
     def _serve(self) -> None:
         if not (line := self._orders.readline()):
@@ -127,6 +130,9 @@ class ServiceChild:
             try:
                 while not self._closing.is_set() and not service.node.closed:
                     service.wait()
+                # A teardown may take long, and must not use up the time that the parent allows for closing.
+                if (teardown := internals(service.node).teardown_thread()) is not None:
+                    teardown.join()
             except Exception as error:  # noqa: BLE001 - The parent raises it.
                 self._report("ended", error)
             else:
@@ -141,8 +147,8 @@ class ServiceChild:
     def _wait_for_directory(self, path: Path) -> None:
         """Wait for the node of a killed program, which may still be closing when the program is started again."""
         if holder := lock_holder(path):
-            log.warning("process %d still uses %s; waiting up to %d s for its end", holder, path, ENDING_SECONDS)
-            end = time.monotonic() + ENDING_SECONDS
+            log.warning("process %d still uses %s; waiting up to %d s for its end", holder, path, _PREDECESSOR_SECONDS)
+            end = time.monotonic() + _PREDECESSOR_SECONDS
             while lock_holder(path) and time.monotonic() < end and not self._is_stopped:
                 time.sleep(_LOCK_LOOK_SECONDS)
 
@@ -161,7 +167,6 @@ class ServiceChild:
     def _end_with_parent(self) -> None:
         fcntl.lockf(_STANDARD_INPUT, fcntl.LOCK_SH)
         self._parent.is_gone = True
-        signal.alarm(ENDING_SECONDS)
         if self._has_started:
             log.warning("the program has ended without closing its node")
             self._stop(closing=True)
@@ -170,6 +175,23 @@ class ServiceChild:
             # recovers from an exit at any point.
             process_queue().flush()
             os._exit(0)
+
+
+@contextmanager
+def _watched() -> Iterator[None]:
+    """Have this process killed if it outlives its program, or the block, by `ENDING_SECONDS`."""
+    command = [sys.executable, *interpreter.own_flags(), "-P", "-S", watchdog.__file__]
+    # With all signals blocked, it survives those that a service manager sends to all processes of the program.
+    arguments = [*command, str(os.getpid()), str(ENDING_SECONDS)]
+    pid = os.posix_spawn(sys.executable, arguments, os.environ, setsigmask=signal.valid_signals())
+    try:
+        yield
+    finally:
+        signal.alarm(ENDING_SECONDS)  # The application may have started a thread for which Python waits at exit.
+        # An orphan would remain as a zombie in a container without an init.
+        with suppress(ProcessLookupError, ChildProcessError):
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
 
 
 def _leave_signals_to_parent() -> None:
@@ -184,5 +206,7 @@ def _leave_signals_to_parent() -> None:
 
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, note)
-    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    # The program may ignore these, which survives `exec`. Without SIGCHLD, every command would seem to succeed.
+    for number in (signal.SIGALRM, signal.SIGCHLD):
+        signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())

@@ -63,7 +63,7 @@ class ServiceProcess(Stoppable):
     """A `Service` that runs in a child process for the duration of a `with` block. Call its node through `worker`.
 
     Entering the block waits for the start as `Service` does, and raises the same errors. Leaving it closes the node,
-    and waits for the child to exit. The node's log records go to this program's handlers.
+    and waits for the child to exit, or kills it after 60 s. The node's log records go to this program's handlers.
 
     The child also closes the node if this program ends without leaving the block, even by SIGKILL. It is not affected
     by signals such as SIGTERM and Ctrl-C, or by the end of a thread or a fork. Nothing restarts it: if it dies, `wait`
@@ -142,8 +142,7 @@ class ServiceProcess(Stoppable):
         while self._stop.empty() and not child.start_is_over.wait(_STOP_LOOK_SECONDS):
             pass
         if not child.start_is_over.is_set():
-            child.send("stop")
-            child.start_is_over.wait()
+            child.stop_starting()
         if not child.has_started:
             assert child.failure is not None
             raise child.failure

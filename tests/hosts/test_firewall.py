@@ -543,6 +543,7 @@ def test_nft_errors_suggest_a_fix(tmp_path: Path) -> None:
     with pytest.raises(Refusal, match="syntax error"):
         nft_printing("internal:0:0-0: syntax error").apply([])
     assert nft_printing("Error: No such file or directory").table(NAME) == []
+    assert nft_printing("Error: No such file or directory", 0).table(NAME) == []  # SIGCHLD is ignored.
     with pytest.raises(Refusal, match="invalid JSON"):
         nft_printing("", 0).ruleset()
     with pytest.raises(Refusal, match="did not run"):

@@ -342,7 +342,8 @@ def test_full_queue_does_not_drop_critical_records(handler, monkeypatch):
     on_library_thread(log.error, "late")
     dropped = "log lines were dropped here: logging was blocked or too slow"
     assert handler.thaw() == ["0", "1", f"3 {dropped}", "fatal", f"1 {dropped}"]
-    assert (handler.records[2].exc_info, handler.records[2].exc_text) == (None, "ValueError: cause")
+    _, stand_in, frames = handler.records[2].exc_info
+    assert (str(stand_in), frames, handler.records[2].exc_text) == ("ValueError: cause", None, "ValueError: cause")
 
 
 def test_critical_records_are_printed_to_stderr_when_a_flush_times_out(handler, monkeypatch, capfd):

@@ -14,6 +14,7 @@ import threading
 from contextlib import ExitStack
 
 import raftcluster
+from raftcluster.server.stoppable import LOOK_SECONDS
 
 
 def answer_lines(service: raftcluster.ServiceProcess) -> None:
@@ -91,6 +92,28 @@ def under_gevent(service: raftcluster.ServiceProcess) -> None:
     plain(service)
 
 
+def waiting_in_greenlet(service: raftcluster.ServiceProcess) -> None:
+    """Wait as the master of gunicorn does, with gevent's patch applied after the library was imported."""
+    has_returned = threading.Event()
+    with service:
+        threading.Thread(target=lambda: service.wait() and has_returned.set(), daemon=True).start()
+        if (fork := os.fork()) == 0:
+            os._exit(has_returned.wait(3 * LOOK_SECONDS))
+        assert os.waitpid(fork, 0)[1] == 0, "the wait has returned in the fork"
+        service.stop()
+        has_returned.wait()
+        answer_lines(service)
+
+
+def with_app(service: raftcluster.ServiceProcess) -> None:
+    plain(raftcluster.ServiceProcess(sys.argv[2], app=os.environ["APP"]))
+
+
+def ignoring_sigchld(service: raftcluster.ServiceProcess) -> None:
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    with_app(service)
+
+
 def forking_while_logging(service: raftcluster.ServiceProcess) -> None:
     """Fork while a handler writes a record of the node, and log in the fork."""
     is_writing = threading.Event()
@@ -125,7 +148,7 @@ def waiting_for_roster(service: raftcluster.ServiceProcess) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "under_gevent":
+    if sys.argv[1] in ("under_gevent", "waiting_in_greenlet"):
         from gevent import monkey
 
         monkey.patch_all()

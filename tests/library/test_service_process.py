@@ -352,6 +352,7 @@ def test_records_of_the_child_reach_the_handlers_of_this_process(level, data, sh
         assert (others[-1].msg, others[-1].order, others[-1].items) == ("%d of %s", 17, "{'tea'}")
     assert (fault.getMessage(), fault.funcName, fault.process) == ("a fault in ['a', 'list']", "start", child)
     assert "ZeroDivisionError" in logging.Formatter().format(fault)
+    assert "1 / 0" in logging.Formatter().formatException(fault.exc_info)  # structlog and loguru read only this.
 
 
 @pytest.mark.slow

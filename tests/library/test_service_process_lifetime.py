@@ -8,11 +8,13 @@ import signal
 import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
 
 import raftcluster
+from raftcluster.assembly import node_process, watchdog
 from raftcluster.internal.system.launcher import lock_holder
 from tests.support.children import Child
 from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
@@ -20,12 +22,41 @@ from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 pytestmark = pytest.mark.slow
 
 PROGRAMS = str(Path(__file__).with_name("parent_programs.py"))
+APP = """
+import ctypes, subprocess, sys
+
+from raftcluster.extension import Extension
+
+
+class Probe(Extension):
+    name = "probe"
+
+    def status(self):
+        flags = [sys.flags.isolated, sys.flags.optimize, sys.flags.utf8_mode, sys.warnoptions[-1:]]
+        return {"probe_flags": flags, "probe_status": subprocess.run(["false"]).returncode}
+
+
+class Hanging(Extension):
+    name = "hanging"
+
+    def close(self):
+        ctypes.PyDLL(None).sleep(3600)  # It keeps the GIL.
+"""
 
 
 @pytest.fixture
 def data(tmp_path):
     raftcluster.init(tmp_path / "data", cluster="shop", node="a", listen=("127.0.0.1", *free_ports(1)), mail=False)
     return tmp_path / "data"
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    """The folder of the module `probes`."""
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code/probes.py").write_text(APP)
+    monkeypatch.syspath_prepend(tmp_path / "code")
+    return tmp_path / "code"
 
 
 @pytest.fixture
@@ -36,8 +67,8 @@ def cleanup():
 
 @pytest.fixture
 def start(tmp_path, cleanup):
-    def start(name, directory, **variables):
-        words = [sys.executable, PROGRAMS, name, str(directory)]
+    def start(name, directory, *flags, **variables):
+        words = [sys.executable, *flags, PROGRAMS, name, str(directory)]
         program = Child(name, words, tmp_path / f"{name}.log", env=os.environ | variables, pipes=True)
         cleanup.callback(program.kill)
         return program
@@ -76,7 +107,9 @@ def assert_closed_in_order(node, data):
     assert not (data / "workers.sock").exists()
 
 
-@pytest.mark.parametrize("name", ["started_by_thread", "with_exited_fork", "with_closed_streams", "under_gevent"])
+@pytest.mark.parametrize(
+    "name", ["started_by_thread", "with_exited_fork", "with_closed_streams", "under_gevent", "waiting_in_greenlet"]
+)
 def test_node_runs_until_the_program_leaves_the_block(name, start, data, cleanup):
     program = start(name, data)
     node = node_of(program, data, cleanup)
@@ -136,6 +169,77 @@ def test_restarted_program_waits_for_the_node_of_the_killed_one(start, data, cle
     node.resume()
     assert node_of(restarted, data, cleanup) != node
     assert_node_answers(restarted)
+
+
+@pytest.mark.nightly
+def test_node_that_hangs_is_killed_after_its_program(start, data, cleanup):
+    killed = start("plain", data)
+    node = node_of(killed, data, cleanup)
+    node.suspend()  # Like a thread that never releases the GIL, this keeps all of its threads from running.
+    killed.process.kill()
+    restarted = start("plain", data)
+    assert node_of(restarted, data, cleanup) != node
+    assert has_exited(node)
+    eventually(lambda: "has outlived its program" in killed.tail(), PATIENCE_SECONDS)
+
+
+def test_watchdog_kills_only_after_the_program_has_ended(monkeypatch):
+    looks = iter([True] * 1000 + [False] * 80)
+    killed = []
+    monkeypatch.setattr(watchdog, "_program_exists", lambda: next(looks))
+    monkeypatch.setattr(watchdog, "time", SimpleNamespace(sleep=lambda seconds: None))
+    monkeypatch.setattr(watchdog, "os", SimpleNamespace(getppid=lambda: 7, kill=lambda *given: killed.append(given)))
+    watchdog.main(7, 20)
+    assert (killed, list(looks)) == ([(7, signal.SIGKILL)], [])
+
+
+@pytest.mark.parametrize("end", ["closed", "killed"])
+def test_watchdog_survives_signals_and_ends_with_the_node(end, start, data, cleanup):
+    program = start("plain", data)
+    node = node_of(program, data, cleanup)
+    (dog,) = (each for each in node.children() if watchdog.__file__ in each.cmdline())
+    dog.terminate()
+    assert_node_answers(program)
+    assert not has_exited(dog)
+    if end == "closed":
+        program.process.stdin.close()
+    else:
+        node.kill()
+    eventually(lambda: has_exited(dog), PATIENCE_SECONDS)
+
+
+def test_leaving_the_block_kills_a_child_that_hangs_with_the_gil(data, app, monkeypatch, caplog):
+    monkeypatch.setattr(node_process, "KILL_SECONDS", 1)
+    with raftcluster.ServiceProcess(data, app="probes:Hanging") as service:
+        node = psutil.Process(lock_holder(data))
+        service.worker.config.set("key", 1, deadline=PATIENCE_SECONDS)
+    assert not node.is_running()
+    assert f"killing the node's process {node.pid}" in caplog.text
+    with raftcluster.Node.open(data) as reopened:
+        assert reopened.config.get("key") == 1
+
+
+def test_child_sees_the_exit_status_of_commands_although_the_program_ignores_sigchld(start, data, app, cleanup):
+    node_of(start("ignoring_sigchld", data, APP="probes:Probe", PYTHONPATH=str(app)), data, cleanup)
+    assert raftcluster.Client(data).status()["probe_status"] == 1
+
+
+def test_serve_does_not_inherit_an_ignored_sigchld_or_a_blocked_sigterm(data, app, tmp_path, cleanup):
+    words = ["env", "--ignore-signal=CHLD", "--block-signal=TERM", sys.executable, "-m", "raftcluster"]
+    words += ["-C", str(data), "serve", "--app", "probes:Probe"]
+    serve = Child("serve", words, tmp_path / "serve.log", env=os.environ | {"PYTHONPATH": str(app)})
+    cleanup.callback(serve.kill)
+    eventually(lambda: "runs in" in serve.tail(), PATIENCE_SECONDS)
+    assert raftcluster.Client(data).status()["probe_status"] == 1
+    serve.process.terminate()
+    assert serve.process.wait(PATIENCE_SECONDS) == 0
+
+
+def test_child_has_the_interpreter_options_of_its_program(start, data, app, cleanup):
+    flags = ["-I", "-O", "-Xutf8", "-Wignore::UserWarning"]
+    program = start("with_app", data, *flags, APP=f"{app}/probes.py:Probe", PYTHONHOME=str(app))
+    node_of(program, data, cleanup)
+    assert raftcluster.Client(data).status()["probe_flags"] == [1, 1, 1, ["ignore::UserWarning"]]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])

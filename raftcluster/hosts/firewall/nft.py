@@ -124,7 +124,8 @@ class Nft:
             done = _execute([command, *arguments], stdin)
         except (OSError, subprocess.TimeoutExpired) as error:
             raise Refusal(f"nft did not run: {error}", subject="nft", remedy=WITHOUT) from error
-        if done.returncode == 0:
+        # In an application that ignores SIGCHLD, or collects its children itself, the status is always 0.
+        if done.returncode == 0 and "Error:" not in done.stderr:
             return done.stdout
         complaint = " ".join((done.stderr or done.stdout).split())[:300]
         if "Operation not permitted" in complaint or "Permission denied" in complaint:

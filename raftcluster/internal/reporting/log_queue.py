@@ -265,9 +265,18 @@ def _snapshot(record: logging.LogRecord, *, keep_frames: bool) -> logging.LogRec
         with suppress(Exception):  # The handler gets the same error, and reports it.
             record.msg, record.args = record.getMessage(), ()
     if record.exc_info and not keep_frames:
-        record.exc_text = logging.Formatter().formatException(record.exc_info)
-        record.exc_info = None
+        set_traceback_text(record, logging.Formatter().formatException(record.exc_info))
     return record
+
+
+class TracebackText(Exception):
+    """Stands for an exception whose frames are gone. Its message is the original's formatted traceback."""
+
+
+def set_traceback_text(record: logging.LogRecord, text: str) -> None:
+    """Give a record a formatted traceback. Python's formatters read `exc_text`, but many others only `exc_info`."""
+    record.exc_text = text
+    record.exc_info = (TracebackText, TracebackText(text), None)
 
 
 def _call(destination: Destination, record: logging.LogRecord) -> None:

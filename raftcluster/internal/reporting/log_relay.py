@@ -8,7 +8,7 @@ from contextlib import suppress
 from types import NoneType
 from typing import Any, Final
 
-from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.reporting.log_queue import process_queue, set_traceback_text
 
 _SCALARS: Final = (str, int, float, bool, NoneType)
 
@@ -52,6 +52,8 @@ def relay(fields: Mapping[str, Any]) -> None:
     """In the parent, queue the result of `describe_record` for the logger of the same name. Never waits for it."""
     record = logging.LogRecord(*_arguments_of_factory(fields))
     vars(record).update(fields, args=record.args)
+    if record.exc_text:
+        set_traceback_text(record, record.exc_text)
     if logging.getLogger(record.name).isEnabledFor(record.levelno):
         process_queue().put(_handle, record)
 

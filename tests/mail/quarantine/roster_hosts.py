@@ -37,6 +37,7 @@ class Hosts:
             self.folder / name,
             policy=None,
             nameservers="none",
+            give_up_vote=False,  # A stop stands for a failure.
             roster=Roster.read(name="mail", peers=self._peers, node=name, secret_file=self._secret),
             web=("127.0.0.1", *free_ports(1)),
             quarantine=("127.0.0.1", 0),
