@@ -23,7 +23,8 @@ QUARANTINE_HEADER_BYTES: Final = 64 * KIB
 
 _FIELD: Final = re.compile(rb"^([!-9;-~]+)[ \t]*:(.*)", re.MULTILINE)
 _FOLD: Final = re.compile(rb"\r?\n[ \t]+")
-_WORD: Final = re.compile(r"=\?([^?\s]{1,40})\?([BbQq])\?([ ->@-~]{0,4000})\?=")
+_WORD: Final = re.compile(r"=\?([^?\s]{1,40})\?([BbQq])\?([ ->@-~\udc80-\udcff]{0,4000})\?=")
+"""Matches an encoded word. Some clients leave raw bytes in it, which appear here as escaped surrogates."""
 _WORDS: Final = re.compile(rf"{_WORD.pattern}(?:[ \t]*{_WORD.pattern})*")
 _CHARSET: Final = re.compile(rb'^content-type[ \t]*:.*?charset="?([\w.:-]{1,40})', re.IGNORECASE | re.MULTILINE)
 _NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9+/]")
@@ -85,11 +86,19 @@ def header_end(message: bytes) -> int:
 
 def _text(value: bytes, body_label: str) -> str:
     """Decode a field. Raw bytes that are not UTF-8 are read in the body's character set, or else as cp1252."""
-    text = _decode_strict(value, "utf_8", _codec(body_label)) if not value.isascii() else value.decode()
-    if text is None:
-        text = value.decode(_WESTERN, "replace")
-    text = _WORDS.sub(lambda words: "".join(_decoded(words[0])), text)
+    field = value.decode("ascii", "surrogateescape")
+    text, end = "", 0
+    for words in _WORDS.finditer(field):
+        text += _unencoded(value[end : words.start()], body_label) + "".join(_decoded(words[0]))
+        end = words.end()
+    text += _unencoded(value[end:], body_label)
     return text.encode("utf-8", "backslashreplace").decode()  # UTF-7 can encode lone surrogates.
+
+
+def _unencoded(data: bytes, body_label: str) -> str:
+    """Decode a part of a field that has no encoded words."""
+    text = data.decode() if data.isascii() else _decode_strict(data, "utf_8", _codec(body_label))
+    return data.decode(_WESTERN, "replace") if text is None else text
 
 
 def _decoded(words: str) -> Iterator[str]:
@@ -123,7 +132,7 @@ codecs.register_error(_WINDOWS_JIS, _decode_windows_jis)
 
 def _bytes(encoding: str, text: str) -> bytes:
     if encoding in "Qq":
-        return binascii.a2b_qp(text, header=True)
+        return binascii.a2b_qp(text.encode("ascii", "surrogateescape"), header=True)
     digits = _NOT_BASE64.sub("", text)
     return binascii.a2b_base64((digits[:-1] if len(digits) % 4 == 1 else digits) + "==")
 

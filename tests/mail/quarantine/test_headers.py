@@ -50,6 +50,12 @@ def test_malformed_encoded_words_are_decoded_leniently() -> None:
     assert subject(b"=?utf-8?B?R3LDvA?==?latin1?q?=DFe an_alle?= !") == "Grüße an alle !"
 
 
+@pytest.mark.parametrize(("label", "text"), [("iso-8859-1", "Frösche"), ("utf-8", "Frösche"), ("koi8-r", "Счёт")])
+def test_raw_bytes_in_an_encoded_word_are_read_in_its_charset(label: str, text: str) -> None:
+    encoded = f"=?{label}?Q?2_{text}=21?=".encode(label)
+    assert subject("Grüße: ".encode() + encoded + " €".encode()) == f"Grüße: 2 {text}! €"
+
+
 def test_windows_specific_japanese_characters_are_decoded() -> None:
     jis = b"\x2d\x62\x2d\x21\x7c\x62\x2f\x21\x3d\x71"  # The fourth character is unassigned.
     assert subject(word("ISO-2022-JP", b"\x1b$B" + jis + b"\x1b(B-b")) == "№①髙\ufffd書-b"
