@@ -35,7 +35,8 @@ _MAX_LAYERS: Final = 4
 """Maximum number of wrappers stripped from an address, so that a sender cannot slow down a search."""
 _EXTENSION: Final = re.compile(r"^([^+@]+)\+[^@]*(?=@|$)")
 _LINK: Final = re.compile(r"\[?mailto:([^\s?\]]+)\S*", re.IGNORECASE)
-_AROUND_WORD: Final = ',;"<>()„“”«»、'
+_AROUND_WORD: Final = ",;\"'`<>()„“”‚‘’«»‹›、"
+_END_OF_SENTENCE: Final = ".:!?…。"
 _INVISIBLE: Final = re.compile("[\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufe0f\ufeff]")
 """Invisible characters, which a user would not type into a search."""
 _ACCENTS: Final = re.compile("(?<=[a-z])[\u0300-\u036f]+")
@@ -81,7 +82,7 @@ def without_link(text: str) -> str:
 
 def words_of(text: str) -> list[str]:
     """Return the words of a search without the punctuation around them, so that `Lee, Ann` also finds `Ann Lee`."""
-    words = [without_link(word.strip(_AROUND_WORD)) for word in text.split()]
+    words = [without_link(word.lstrip(_AROUND_WORD).rstrip(_AROUND_WORD + _END_OF_SENTENCE)) for word in text.split()]
     return [word for word in words if fold(word)] or text.split()
 
 

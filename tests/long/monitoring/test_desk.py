@@ -288,6 +288,15 @@ def test_slow_search_shows_its_progress(page: Page, web: WebClient, cluster: Ser
     expect(page.get_by_role("progressbar")).to_have_count(0)
 
 
+@pytest.mark.parametrize("body", ["<html><h1>502 Bad Gateway</h1></html>", ""])
+def test_error_page_of_a_proxy_counts_as_no_answer(page: Page, web: WebClient, body: str) -> None:
+    sign_in(page, web, "ann")
+    expect(page.locator("#held-mails-note")).not_to_contain_text("Searching")
+    page.route("**/desk/held", lambda route: route.fulfill(status=502, content_type="text/html", body=body))
+    page.keyboard.press("Enter")
+    expect(page.locator("#held-mails-note")).to_contain_text("The server does not answer.")
+
+
 def test_help_desk_warns_when_a_search_is_incomplete(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first = cluster.nodes[0]
     hold(first.lmtp, "ty@far.example", ["ute@example.org"], "Rechnung für März 4711", shown="山田 <ty@far.example>")

@@ -63,6 +63,12 @@ def test_status_page_can_be_navigated_by_keyboard(page: Page, web: WebClient, cl
     expect(page.locator("#overview")).to_have_class("stale")
     page.get_by_role("button", name="Sign out").press("Enter")
     assert "example.net" not in page.content()
+    page.keyboard.insert_text(web.token)
+    page.keyboard.press("Enter")
+    expect(page.locator("#pause")).to_have_text("Pause")
+    with page.expect_request("**/overview"):
+        expect(page.locator("#overview")).to_be_visible()
+    page.get_by_role("button", name="Sign out").press("Enter")
     page.reload()
     expect(page.get_by_label("Link or token")).to_be_focused()
 
@@ -135,6 +141,7 @@ def test_status_page_shows_member_failures_and_recovery(page: Page, web: WebClie
         assert_accessible(page)
         assert first.stop() == 0
         expect(summary).to_contain_text("This node does not answer")
+        expect(summary).to_contain_text("needs a token from that host")
     finally:
         second.resume()
         third.resume()

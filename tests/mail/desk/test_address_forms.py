@@ -31,18 +31,27 @@ def is_held_mail_found(typed, sender, *, by_words, from_header=""):
     return is_indexed and bool(terms.found_recipients(envelope, from_header, ""))
 
 
+def log_entry(sender):
+    return {"client": "192.0.2.7", "sender": sender, "recipient": RECIPIENT}
+
+
 def results_by_search(typed, sender):
     """Return for each kind of search whether it finds the sender's mail."""
-    entry = {"client": "192.0.2.7", "sender": sender, "recipient": RECIPIENT}
-    (batch,) = select_logs([{"entries": [("mx1", entry)]}], sender=typed)
+    (batch,) = select_logs([{"entries": [("mx1", log_entry(sender))]}], sender=typed)
+    return {
+        "logs": bool(batch["entries"]),
+        "quarantine": is_held_mail_found(typed, sender, by_words=False),
+        **results_at_desk(typed, sender),
+    }
+
+
+def results_at_desk(typed, sender):
     search = AddressSearch(typed)
     triplet = Triplet(b"192.0.2.0/24", normal_sender(sender), RECIPIENT.encode())
     packed = triplet.pack()
     rows = [(b"key", Record(0, 0, 0, False, ((b"node", 1, 0),), packed).pack())]
-    line = json.dumps(entry, separators=(",", ":")).encode() + b"\n"
+    line = json.dumps(log_entry(sender), separators=(",", ":")).encode() + b"\n"
     return {
-        "logs": bool(batch["entries"]),
-        "quarantine": is_held_mail_found(typed, sender, by_words=False),
         "held mail at the desk": is_held_mail_found(typed, sender, by_words=True),
         "records at the desk": bool(search.candidates(rows)) and search.matches(b"key", packed),
         "history at the desk": any(search.candidate_lines(line)) and search.is_logged_match(sender, triplet),
@@ -60,6 +69,14 @@ def test_search_finds_rewritten_sender_addresses(data, user, domains):
     assert [name for name, is_found in results_by_search(typed, sender).items() if not is_found] == []
     assert not any(results_by_search(f"bob@{domains[0]}", sender).values())
     assert not any(results_by_search(f"{user}@other.example", sender).values())
+
+
+@pytest.mark.parametrize("quoted", ["{}", "'{}'", '"{}"', "\u2018{}\u2019", "„{}“", "`{}`", "<{}>", "(mailto:{})"])
+def test_desk_finds_an_address_that_was_pasted_with_punctuation(quoted):
+    sender = "o'neil@partner.example"
+    for end in ("", ".", "?", ":", "…", "。"):
+        for typed in (quoted.format(sender) + end, quoted.format(sender + end)):
+            assert all(results_at_desk(typed, sender).values()), typed
 
 
 @pytest.mark.parametrize("sender", ["prvs=ann=1234abcdef@163.example", "SRS0=hQ2x=T7=163.example=ann@one.example"])

@@ -48,5 +48,8 @@ export async function ask(path, { signal, values } = {}) {
   });
   const text = await response.text();
   if (response.ok) return text;
-  throw [401, 403].includes(response.status) ? new Refused(text) : new Error(text);
+  if ([401, 403].includes(response.status)) throw new Refused(text);
+  // The node explains a failure in plain text. Anything else is a proxy's page, and counts as no answer, as in `fetch`.
+  const isExplained = text.trim() && response.headers.get("Content-Type")?.startsWith("text/plain");
+  throw isExplained ? new Error(text) : new TypeError(`status ${response.status}`);
 }

@@ -6,7 +6,8 @@ import { callParts, partFor } from "./parts.js";
 const REFRESH_MS = 2000;
 const BACKGROUND_MS = 30000; // The title of a hidden tab still tells the state.
 const TIMEOUT_MS = 10000;
-const EXPIRED = "This token has expired, was revoked, or is not for this page.";
+const EXPIRED = "This token has expired, was revoked, or is for another page. Each member’s status page has its own.";
+const ELSEWHERE = "Trying again. The page of another member may work; its status needs a token from that host.";
 const LEVELS = ["ok", "warning", "critical"];
 const ABSENCES = {
   unlinked: ["critical", "unreachable", "This node has no link to it."],
@@ -184,11 +185,16 @@ async function refresh() {
       return signOut(sessionStorage.getItem("token") ? EXPIRED : "");
     }
     const since = overview ? ` Below is the state of ${clock(overview.time)}.` : "";
-    showHeadline("critical", "This node does not answer", `Trying again; the page of another member may work.${since}`);
+    showHeadline("critical", "This node does not answer", ELSEWHERE + since);
     byId("overview").classList.add("stale");
     console.warn(error);
   }
   timer = setTimeout(refresh, document.hidden ? BACKGROUND_MS : REFRESH_MS);
+}
+
+function setPaused(value) {
+  isPaused = value;
+  show("pause", isPaused ? "Resume" : "Pause");
 }
 
 function signIn(linkOrToken) {
@@ -203,6 +209,7 @@ function clear() {
   clearTimeout(timer);
   sessionStorage.removeItem("token");
   overview = null;
+  setPaused(false);
   callParts("clear");
   for (const id of ["summary", "updated", "alarms", "members"]) show(id);
   show("cluster", (document.title = "raftcluster"));
@@ -232,8 +239,7 @@ byId("sign-in").onsubmit = (event) => {
   event.target.reset();
 };
 byId("pause").onclick = () => {
-  isPaused = !isPaused;
-  show("pause", isPaused ? "Resume" : "Pause");
+  setPaused(!isPaused);
   if (isPaused) byId("overview").classList.add("stale");
   refresh();
 };
