@@ -5,7 +5,7 @@
     verdict = await worker.greylist.acheck(...)                    # hundreds at once share writes
     for change in worker.config.watch("antispam/"): ...            # continues after a restart of the node
     with worker.lease("nightly-scan", seconds=30): ...
-    id = worker.quarantine.capture(envelope, digest=..., size=..., reference=...)
+    id = worker.quarantine.hold(envelope, message, reason="score 17")
 
 When the node restarts, the worker reconnects and retries its pending calls with the same request ids, so each takes
 effect only once. The exceptions are `quarantine.release`, `quarantine.release_many` and `greylist.renew_exemptions`,

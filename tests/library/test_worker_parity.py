@@ -37,7 +37,7 @@ EFFECTS = [
     for path in """config.log config.local.keys greylist.lists.changes greylist.records.acts greylist.settings_history
     notifications.list quarantine.list quarantine.settings""".split()
 ]
-NOT_COVERED = ("config.local", "quarantine.capture", "quarantine.release")
+NOT_COVERED = ("config.local", "quarantine.capture", "quarantine.hold", "quarantine.release")
 """The manual says that `once` does not cover these calls."""
 OF_ONE_CLUSTER = re.compile(
     r"time|.*_ms|expires|captured|since|until|first_seen|last_seen|seconds_left|digest|rows|progress"

@@ -117,7 +117,8 @@ class Member:
         assert self._acquire_together(mark) == self._acquire_together(mark), "a repetition has the first result"
         envelope = raftcluster.Envelope("a@example.net")
         envelope.rcpt("box@example.org")
-        node.quarantine.capture(envelope, digest=bytes(32), size=5, reference=mark, reason="a virus")
+        if not self.settings:  # Otherwise the node stores messages itself.
+            node.quarantine.capture(envelope, digest=bytes(32), size=5, reference=mark, reason="a virus")
 
     def _acquire_together(self, mark: str) -> list[Any]:
         """The results of commands with ids that are submitted in one turn of the tick thread."""

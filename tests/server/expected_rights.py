@@ -27,6 +27,7 @@ RIGHTS = {
         greylist.records.forgetting""",
     "workers": """check propose query changes.watch leaders.watch objects.read objects.watch config.schema config.values
         config.problem config.local.set config.local.delete maillog.write quarantine.new_id
+        quarantine.hold quarantine.upload
         config.updates quarantine.capture greylist.check_many greylist.count_undecided maillog.count_dropped""",
     "": """members.invite members.remove members.replace members.move members.set_role members.rename
         members.confirm_clock members.rename_product backup backups.schedule backups.cancel tokens.list tokens.revoke

@@ -27,7 +27,7 @@ from raftcluster.mail.quarantine.machine import (
     UnknownMessage,
     read_message,
 )
-from raftcluster.mail.quarantine.search.reading import is_kept_by_node
+from raftcluster.mail.quarantine.reasons import is_kept_by_node
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import open_file, refusals
 

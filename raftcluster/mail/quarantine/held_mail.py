@@ -29,6 +29,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.api import Quarantine
+from raftcluster.mail.quarantine.attachment import Deliver
 from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
@@ -37,13 +38,14 @@ from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.handing_back import HandingBack
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
 from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage, read_message
-from raftcluster.mail.quarantine.proposals import cut
+from raftcluster.mail.quarantine.reasons import to_recorded
 from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search.index import SearchIndex
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings
-from raftcluster.mail.quarantine.store import MessageStore, is_file_name
+from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
+from raftcluster.mail.quarantine.uploads import Uploads
 from raftcluster.status import OptionalStatus
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
@@ -104,10 +106,11 @@ class HeldMail:
         delivery = PostfixDelivery(self._connect)
         quarantine.attach(KEY, self.copies.open, delivery)
         self.handing_back = HandingBack(context.links, context.local, self._other_members, delivery)
-        internals(quarantine).set_delivery_for(self.handing_back.delivery_for)
+        internals(quarantine).set_storage(self)
         self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
+        self.uploads = Uploads(folder, self.receiver.job)
         self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
         """The background threads.
 
@@ -118,45 +121,45 @@ class HeldMail:
     def close(self) -> None:
         """Stop receiving. Idempotent."""
         self.receiver.close()
+        self.uploads.close()
 
     def hand_over(self) -> None:
         """Stop receiving, and give the members a moment to fetch the messages that only this host has."""
         self.receiver.close()
         self._only_copies.hand_over()
 
-    def owns_reference(self, reference: object) -> bool:
-        """Return whether a record that this node seals with `reference` would be released from the nodes' stores.
+    def delivery_for(self, host: str) -> Deliver:
+        """Return the function that delivers a message which the host of this name has held."""
+        return self.handing_back.delivery_for(host)
 
-        It does not matter whether such a message is held now: another member may still have a discarded one's file.
-        """
-        is_attached = internals(self._quarantine).delivery_for is not None  # A program's own `attach` resets it.
-        return is_attached and is_file_name(reference)
-
-    def hold(self, envelope: Envelope, message: bytes | bytearray) -> str:
+    def hold(
+        self,
+        envelope: Envelope,
+        message: bytes | bytearray,
+        *,
+        reason: str = "",
+        source: str = "lmtp",
+        deadline: float = limits.QUARANTINE_HOLD_SECONDS,
+    ) -> str:
         """Hold a message and return its id. Idempotent: the same message is held only once.
 
-        Raises the errors of `MessageStore.put` and `Quarantine.capture`.
+        `source` names the caller in the mail log. Raises the errors of `MessageStore.put` and `Quarantine.capture`.
         """
+        end = time.monotonic() + deadline
         digest = hashlib.sha256(message).digest()
         headers = read_headers(bytes(message[:QUARANTINE_HEADER_BYTES]), "subject", "message-id", "received")
         first = {name.lower(): value for name, value in reversed(headers)}
-        with self._stored(envelope, digest, message) as ident:
+        with self._stored(envelope, digest, message, _step_seconds(end)) as ident:
             try:
                 # A capture under this node's former name would be a different command.
                 self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(ident)))
             except UnknownMessage:
-                self._quarantine.capture(
-                    envelope,
-                    digest=digest,
-                    size=len(message),
-                    reference=ident,
-                    reason=cut(first.get("subject", "")),
-                    lifetime=self._host.query(NAME, _read_lifetime),
-                    id=ident,
-                    deadline=QUARANTINE_CAPTURE_SECONDS,
-                )
+                recorded = to_recorded(reason, first.get("subject", ""))
+                lifetime = self._host.query(NAME, _read_lifetime)
+                capture = internals(self._quarantine).capture
+                capture(envelope, digest, len(message), ident, recorded, lifetime, ident, _step_seconds(end))
         self.unacknowledged.acknowledge(ident)
-        self._report(ident, envelope, first)
+        self._report(ident, envelope, first, source)
         return ident
 
     def probe(self) -> None:
@@ -236,7 +239,7 @@ class HeldMail:
         )
 
     @contextmanager
-    def _stored(self, envelope: Envelope, digest: bytes, message: bytes | bytearray) -> Iterator[str]:
+    def _stored(self, envelope: Envelope, digest: bytes, message: bytes | bytearray, seconds: float) -> Iterator[str]:
         """Write a message and yield its id. The file is not deleted while the `with` block captures it."""
         *sender, recipients = envelope.values()
         fingerprint = hashlib.sha256(codec.pack([sender, sorted(recipients), digest])).hexdigest()[:FINGERPRINT_DIGITS]
@@ -244,11 +247,11 @@ class HeldMail:
             with self._naming:  # A retry can overtake the first attempt.
                 ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
                 protection.enter_context(self.copies.capturing(ident))
-                with self.room.reserved(0 if ident in self.store else len(message), QUARANTINE_CAPTURE_SECONDS):
+                with self.room.reserved(0 if ident in self.store else len(message), seconds):
                     self.unacknowledged.put(ident, message)
             yield ident
 
-    def _report(self, ident: str, envelope: Envelope, headers: dict[str, str]) -> None:
+    def _report(self, ident: str, envelope: Envelope, headers: dict[str, str], source: str) -> None:
         received = _CLIENT.match(headers.get("received", ""))
         helo, name, client = received.groups() if received else ("", "", "")
         for recipient in envelope.recipients:
@@ -263,7 +266,7 @@ class HeldMail:
                 reason=ident,
                 message_id=headers.get("message-id", ""),
                 subject=headers.get("subject", ""),
-                source="lmtp",
+                source=source,
             )
         if helo == HELO and sockets.is_local(client):
             self._loop = (
@@ -277,6 +280,11 @@ class HeldMail:
             return smtplib.SMTP(*self._release, local_hostname=HELO, timeout=limits.QUARANTINE_CLAIM_SECONDS / 4)
         except OSError as error:
             raise OSError(f"{sockets.text(self._release)} (--release, a service in master.cf): {error}") from error
+
+
+def _step_seconds(end: float) -> float:
+    """Return the timeout for a step of a `hold` that must end at the monotonic time `end`."""
+    return max(min(end - time.monotonic(), QUARANTINE_CAPTURE_SECONDS), 0.001)
 
 
 def _read_lifetime(tables: ReadTables, now: int) -> float | None:

@@ -83,7 +83,7 @@ def _without_bare_line_ends(part: bytes) -> bytes:
 class Intake:
     """Tracks the incoming messages that are being read or stored, and limits their number and total size.
 
-    Only the receiver's thread may use it, except for `is_busy`.
+    Only one thread at a time may use it, except for `is_busy`.
     """
 
     def __init__(self, folder: Path, job: Job) -> None:

@@ -215,14 +215,19 @@ class Content(NamedTuple):
         most = int(QUARANTINE_MAX_SECONDS * 1000)
         if type(self.lifetime) is not int or not 1_000 <= self.lifetime <= most:
             raise Rejected(f"a message is kept 1000 to {most} ms, not {self.lifetime!a:.40}", subject="lifetime")
-        envelope = Envelope.of(self.envelope)
-        if not envelope.recipients:
-            raise Rejected("a message without a recipient", subject="envelope", remedy="capture it after RCPT")
-        size = len(codec.pack(self.envelope))
-        if size > limits.QUARANTINE_ENVELOPE_BYTES:
-            most = limits.QUARANTINE_ENVELOPE_BYTES
-            raise Rejected(f"an envelope of {size} bytes, at most {most} are kept", subject="envelope")
-        return envelope
+        return check_envelope(self.envelope)
+
+
+def check_envelope(values: list[Value]) -> Envelope:
+    """Return the envelope with these `values`. Raises `Rejected` unless a record may contain it."""
+    envelope = Envelope.of(values)
+    if not envelope.recipients:
+        raise Rejected("a message without a recipient", subject="envelope", remedy="capture it after RCPT")
+    size = len(codec.pack(values))
+    if size > limits.QUARANTINE_ENVELOPE_BYTES:
+        most = limits.QUARANTINE_ENVELOPE_BYTES
+        raise Rejected(f"an envelope of {size} bytes, at most {most} are kept", subject="envelope")
+    return envelope
 
 
 class Release(NamedTuple):

@@ -85,6 +85,11 @@ class LmtpReceiver:
         self._loop = asyncio.SelectorEventLoop()
         self._stop = asyncio.Event()
 
+    @property
+    def job(self) -> Job:
+        """The job whose alarm says that the quarantine is not accepting mail."""
+        return self._job
+
     def start(self) -> None:
         """Start accepting messages."""
         self._thread.start()

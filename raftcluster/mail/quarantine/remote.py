@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import builtins
+import time
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
-from raftcluster.errors import MissingPrivilege
+from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
-from raftcluster.mail.quarantine.api import Quarantine
+from raftcluster.internal.waiting.aio import twin
+from raftcluster.mail.quarantine.api import Quarantine, stores_no_messages
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.limits import QUARANTINE_HOLD_SECONDS
 from raftcluster.mail.quarantine.machine import KINDS
 from raftcluster.mail.quarantine.release import malware_error
 from raftcluster.mail.quarantine.results import check_discarded, check_released
+from raftcluster.mail.quarantine.sending import send_to_hold
 from raftcluster.mail.results import (
     CensusPageDict,
     DiscardedDict,
@@ -34,6 +40,7 @@ from raftcluster.mail.results import (
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.copies.census import Census
     from raftcluster.mail.quarantine.held_mail import HeldMail
+    from raftcluster.mail.quarantine.uploads import Uploads
 
 CALLS: Final = CallTable(KINDS)
 _MALWARE_MINOR: Final = 9
@@ -50,27 +57,39 @@ class _Owner(Protocol):
     held_mail: HeldMail | None
 
 
-class _UntrustedReference(NamedTuple):
-    """The `reference` in a capture by a user other than root and the node's user."""
-
-    value: Value
-
-
-def _restrict_capture(arguments: dict[str, Value], author: object) -> dict[str, Value]:
-    return {**arguments, "reference": _UntrustedReference(arguments.get("reference"))}
-
-
 def _captured(extension: _Owner, *, envelope: Value, **about: Any) -> Value:
-    if isinstance(reference := about.get("reference"), _UntrustedReference):
-        about["reference"] = reference.value
-        # A second envelope would let the caller release someone else's message to any address.
-        if extension.held_mail is not None and extension.held_mail.owns_reference(reference.value):
-            raise MissingPrivilege(
-                "only root and the node's user may capture a message that the node stores",
-                subject="reference",
-                remedy="hand the message to the LMTP port of --quarantine instead",
-            )
     return extension.quarantine.capture(Envelope.of(envelope), **about)
+
+
+def _uploads(extension: _Owner) -> Uploads:
+    if extension.held_mail is None:
+        raise stores_no_messages()
+    return extension.held_mail.uploads
+
+
+def _uploaded(extension: _Owner, *, name: bytes, offset: int, part: bytes) -> int:
+    return _uploads(extension).add(name, offset, part)
+
+
+def _held(
+    extension: _Owner,
+    *,
+    envelope: Value,
+    message: bytes = b"",
+    upload: bytes | None = None,
+    size: int = 0,
+    reason: str = "",
+    malware: bool = False,
+    deadline: float = QUARANTINE_HOLD_SECONDS,
+) -> str | None:
+    """Hold `message`, or the `size` bytes of `upload`, and return its id. Return None if the upload is gone."""
+    check_deadline(deadline)
+    end = time.monotonic() + deadline
+    with nullcontext(message) if upload is None else _uploads(extension).take(upload, size, deadline) as whole:
+        if whole is None:
+            return None
+        left = max(end - time.monotonic(), 0.001)
+        return extension.quarantine.hold(Envelope.of(envelope), whole, reason=reason, malware=malware, deadline=left)
 
 
 def _exported(extension: _Owner, *, id: str, author: str = "", deadline: float = CALL_SECONDS) -> Iterator[bytes]:
@@ -92,6 +111,10 @@ def _census(extension: _Owner, *, after: str = "") -> Value:
 
 def _copies(extension: _Owner, *, id: str) -> Value:
     return extension.census.of_message(id)
+
+
+CALLS.add(SocketCall("quarantine.upload", api=_uploaded, run=_uploaded))
+CALLS.add(SocketCall("quarantine.hold", api=Quarantine.hold, run=_held))
 
 
 class RemoteQuarantineInternals(NamedTuple):
@@ -125,6 +148,20 @@ class RemoteQuarantine(ApiPart):
         if not arguments.get("malware") and self.is_malware(arguments["id"]):
             raise malware_error(arguments["id"])
         return {name: value for name, value in arguments.items() if name != "malware"}
+
+    def hold(
+        self,
+        envelope: Envelope,
+        message: bytes | bytearray,
+        *,
+        reason: str = "",
+        malware: bool = False,
+        deadline: float = QUARANTINE_HOLD_SECONDS,
+    ) -> str:
+        """Hold a message as `Quarantine.hold` does. A large message is sent to the node in parts."""
+        return send_to_hold(self._client, envelope, message, reason, malware, deadline)
+
+    ahold = twin(hold)
 
     list, alist = CALLS.call(
         "quarantine.list", Quarantine.list, returns=Returns[ListingDict], right="change", sends_consistency=True
@@ -193,9 +230,7 @@ class RemoteQuarantine(ApiPart):
     configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")
     usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, returns=Returns[QuarantineUsageDict], right="read")
     new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id, is_brief=True)
-    capture, acapture = CALLS.call(
-        "quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture, restrict=_restrict_capture
-    )
+    capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
 
     @CALLS.declared("quarantine.census", _census)
     def _census(self, after: str = "") -> CensusPageDict:

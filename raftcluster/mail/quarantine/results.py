@@ -11,6 +11,7 @@ from raftcluster.mail.quarantine.machine import (
     HeldMessage,
     Release,
 )
+from raftcluster.mail.quarantine.reasons import shown_reason
 from raftcluster.mail.quarantine.search.matching import original_address
 
 
@@ -108,7 +109,7 @@ def summary_of(message: HeldMessage, envelope: Envelope, first: Recipient) -> Me
         len(envelope.recipients),
         message.delivered,
         content.size,
-        content.reason,
+        shown_reason(content),
     )
 
 

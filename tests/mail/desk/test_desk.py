@@ -289,7 +289,7 @@ def test_quarantined_mail_is_listed_newest_first(service: Service, web: WebClien
     envelope.rcpt("ida@example.org", orcpt="rfc822;sales+2Bnorth@example.org")
     for hours in (-5, 0, 1.5, 30, 700, 400_000):
         ids.append(f"{int((time.time() - hours * 3600) * 1000):012x}".ljust(32, "1"))
-        service.node.quarantine.capture(envelope, digest=bytes(32), size=1, reference="none", id=ids[-1])
+        service.node.quarantine._capture(envelope, bytes(32), 1, "none", "", None, ids[-1], 30)
     rows = search_all(web, "held", "sales+north")
     assert [each["id"] for each in rows] == ids
     assert rows[0]["original"] == "sales+north@example.org"

@@ -179,7 +179,7 @@ def test_unreplicated_or_lost_message_raises_an_alarm(
 def test_replicating_a_new_message_does_not_rescan_old_ones(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     digest = hashlib.sha256(b"x").digest()
     ids = [hold(cluster[0], f"mail {number}") for number in range(7)]
-    cluster[0].quarantine.capture(envelope(), digest=digest, size=1, reference="2f/17", lifetime=100 * 86_400)
+    cluster[0].quarantine._capture(envelope(), digest, 1, "2f/17", "", 100 * 86_400, None, 30)
     wait_for_copies(cluster, *ids)
     ids.append(hold(cluster[1], "sorted before the foreign record"))
     wait_for_copies(cluster, *ids)
@@ -200,8 +200,7 @@ def capture(node: Node, ident: str, lifetime: float) -> str:
     assert node._mail.quarantine.held_mail is not None
     with node._mail.quarantine.held_mail.copies.capturing(ident):
         store(node).put(ident, b"x")
-        about: dict[str, Any] = {"digest": hashlib.sha256(b"x").digest(), "size": 1, "reference": ident}
-        return node.quarantine.capture(envelope(), id=ident, lifetime=lifetime, **about)
+        return node.quarantine._capture(envelope(), hashlib.sha256(b"x").digest(), 1, ident, "", lifetime, ident, 30)
 
 
 def test_hosts_stay_in_sync_as_messages_are_added_and_removed(cluster: Cluster) -> None:

@@ -64,17 +64,17 @@ def test_retried_delivery_is_stored_once(host: Host, monkeypatch: pytest.MonkeyP
     for number, failure in enumerate(
         [
             failing(Unavailable("no quorum")),
-            failing(OutcomeUnknown("lost"), quarantine.capture),
+            failing(OutcomeUnknown("lost"), quarantine._capture),
             failing(KeyError("a fault")),
         ]
     ):
         with host.lmtp() as client:
             with monkeypatch.context() as patch:
-                patch.setattr(quarantine, "capture", failure)
+                patch.setattr(quarantine, "_capture", failure)
                 assert [each[:9] for each in send(client, MESSAGE * (number + 2))] == ["451 4.3.0"] * 2
             assert send(client, MESSAGE * (number + 2))[0].startswith("250"), "the connection is still usable"
     with monkeypatch.context() as patch, host.lmtp() as client:
-        patch.setattr(quarantine, "capture", failing(Unavailable("the process ends here")))
+        patch.setattr(quarantine, "_capture", failing(Unavailable("the process ends here")))
         send(client)
     ident = host.keeper.store.ids()[-1]
     (host.keeper.store.folder / f".{ident}.new").write_bytes(b"half a message")

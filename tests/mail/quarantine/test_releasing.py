@@ -16,12 +16,11 @@ import pytest
 
 from raftcluster import Worker
 from raftcluster.assembly.client import Client
-from raftcluster.errors import MissingPrivilege, Rejected, Unavailable
+from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import DeliveryFailed, UnknownMessage
 from raftcluster.mail.quarantine.remote import CALLS
-from raftcluster.transport import sockets
 from tests.mail.quarantine.single_host import MESSAGE, Host, failing
 from tests.support.commands import run
 
@@ -112,31 +111,20 @@ def test_truncated_export_fails_with_a_clear_error(host, tmp_path, monkeypatch, 
 
 
 @pytest.mark.slow
-def test_worker_running_as_another_user_cannot_redirect_held_mail(host, tmp_path, monkeypatch):
+def test_node_that_stores_messages_refuses_every_capture(host, tmp_path):
     host.start(workers=tmp_path / "workers.sock")
     held = host.hold()
     envelope = Envelope("a@example.net")
     envelope.rcpt("eve@elsewhere.example")
     about = {"digest": hashlib.sha256(MESSAGE).digest(), "size": len(MESSAGE)}
-    with Worker(tmp_path / "workers.sock") as of_same_user:
-        of_same_user.quarantine.discard(of_same_user.quarantine.capture(envelope, reference=held, **about))
-
-    monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), 61_002, 61_002))
     with Worker(tmp_path / "workers.sock") as worker:
         quarantine = worker.quarantine
-        with pytest.raises(MissingPrivilege, match="that the node stores"):
-            quarantine.capture(envelope, reference=held, **about)
-        for spelling in (held.upper(), f"./{held}", f" {held}"):
-            second = quarantine.capture(envelope, reference=spelling, **about)
-            with pytest.raises(Rejected, match="kept by an embedding program"):
-                quarantine.release(second, 1)
-        assert host.server.taken == []
-        assert quarantine.release(held, 1)["state"] == "delivered"
-
-        # The file of a discarded message outlives its record.
-        quarantine.discard(held)
-        with pytest.raises(MissingPrivilege, match="that the node stores"):
-            quarantine.capture(envelope, reference=held, id=held, **about)
+        for handle in (host.node, worker):
+            # The first would send held mail to another address, and the others could never be released.
+            for reference in (held, quarantine.new_id(), "spool/1"):
+                with pytest.raises(Rejected, match="only the messages that it stores itself"):
+                    handle.quarantine.capture(envelope, reference=reference, **about)
+        assert host.listed() == [held]
 
         # A program with a store of its own may use ids as references.
         host.node.quarantine.attach(b"k" * 32, lambda reference: io.BytesIO(MESSAGE), lambda *_: "250 taken")

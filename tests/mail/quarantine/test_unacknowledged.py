@@ -76,14 +76,14 @@ def test_mail_retried_after_quorum_loss_is_quarantined_only_once(
             patch.setattr(held_mail, "QUARANTINE_CAPTURE_SECONDS", 0.1)
             if end == "crash":
                 # The files are put back below as they were when the capture began.
-                capture = node.quarantine.capture
+                capture = node.quarantine._capture
 
                 def copy_and_capture(*arguments: object, **more: object) -> None:
                     for name in ("quarantine", UNACKNOWLEDGED_FOLDER):
                         shutil.copytree(cluster.path(survivor) / name, tmp_path / "crashed" / name)
                     capture(*arguments, **more)  # type: ignore[arg-type]
 
-                patch.setattr(node.quarantine, "capture", copy_and_capture)
+                patch.setattr(node.quarantine, "_capture", copy_and_capture)
             with pytest.raises((Unavailable, OutcomeUnknown)):
                 hold(node, deferred)
         cluster.stop(survivor)

@@ -23,7 +23,7 @@ from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.lookup import query_message
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
-from raftcluster.mail.quarantine.search.reading import is_kept_by_node
+from raftcluster.mail.quarantine.reasons import is_kept_by_node
 from raftcluster.mail.quarantine.store import is_file_name
 
 log = get_queued_logger("raftcluster.quarantine")

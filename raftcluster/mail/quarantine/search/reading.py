@@ -25,6 +25,7 @@ from raftcluster.mail.quarantine.machine import (
     UnknownMessage,
     read_message,
 )
+from raftcluster.mail.quarantine.reasons import recorded_subject
 from raftcluster.mail.text import cut, cut_middle
 
 OpenMessage = Callable[[str], BinaryIO]
@@ -138,19 +139,14 @@ def read_heading(beginning: bytes | None, content: Content) -> Heading:
     """Return the From header and the subject of a message.
 
     `beginning` is None if this host cannot read the message. For mail that arrived through `serve --quarantine`, the
-    subject is known even then, because the record stores it as the `reason`.
+    subject is known even then, because the record stores it.
     """
     if beginning is None:
-        return Heading("", content.reason if is_kept_by_node(content) else "")
+        return Heading("", recorded_subject(content))
     fields = [(name.lower(), value) for name, value in read_headers(beginning, "from", "subject")]
     authors = ", ".join(value for name, value in fields if name == "from")  # Mail clients differ in which they show.
     subject = next((value for name, value in fields if name == "subject"), "")
     return Heading(cut_middle(authors), cut(subject))
-
-
-def is_kept_by_node(content: Content) -> bool:
-    """Return whether the message arrived through `serve --quarantine` rather than from an embedding application."""
-    return content.reference == content.id.hex()
 
 
 def _read_records(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[tuple[bytes, HeldMessage | None]]:

@@ -16,6 +16,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
+from raftcluster.mail.quarantine.reasons import given_reason, is_kept_by_node, recorded_subject
 from raftcluster.mail.quarantine.results import summary_of
 from raftcluster.mail.quarantine.search.matching import Terms
 from raftcluster.mail.quarantine.search.reading import (
@@ -25,7 +26,6 @@ from raftcluster.mail.quarantine.search.reading import (
     OpenMessage,
     SearchStep,
     has_whole_header,
-    is_kept_by_node,
     read_beginning,
     read_heading,
     read_records,
@@ -63,7 +63,7 @@ class FoundMessage(NamedTuple):
     """The number of recipients to which the message was delivered."""
     size: int
     reason: str
-    """The reason that was passed to `capture`. With `serve --quarantine`, it is the subject."""
+    """The reason that was passed to `hold` or `capture`, or else the subject if the nodes store the message."""
     numbers: list[int]
     """The numbers of the matching recipients. All recipients match unless the search names some."""
     from_header: str
@@ -154,7 +154,7 @@ class Search:
         content = message.content
         subject = self._terms.subject if is_kept_by_node(content) else ""
         known = self._terms._replace(sender="", address="", subject=subject)
-        return bool(known.found_recipients(message.envelope, "", content.reason))
+        return bool(known.found_recipients(message.envelope, "", recorded_subject(content)))
 
 
 def describe(message: HeldMessage, open_message: OpenMessage | None) -> FoundMessage:
@@ -175,7 +175,7 @@ def _described(message: HeldMessage, beginning: bytes | None, heading: Heading, 
         numbers=numbers,
         from_header=heading.from_header,
         subject=heading.subject,
-        why=verdict.why or ("" if is_kept_by_node(content) else content.reason),
+        why=verdict.why or given_reason(content),
         malware=verdict.malware if is_known else None,
     )
 

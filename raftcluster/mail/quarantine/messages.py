@@ -1,0 +1,52 @@
+"""Checks and prepares a message that a program passes to `Quarantine.hold`. This module is pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftcluster.errors import Rejected
+from raftcluster.internal.arguments import check_utf8, invalid
+from raftcluster.internal.machines.machine_parts import check_text
+from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.machine import check_envelope
+from raftcluster.mail.quarantine.verdict import read_verdict
+
+_CRLF: Final = b"\r\n"
+_MALWARE_FIELD: Final = b"X-Virus-Status: Infected\r\n"
+
+
+def check_arguments(envelope: object, message: object, reason: str) -> None:
+    """Raise `Rejected` unless the message can be held. This comes first, so that no file is written in vain."""
+    if not isinstance(envelope, Envelope):
+        raise invalid("envelope", envelope, "give a raftcluster.Envelope")
+    check_envelope(envelope.values())
+    if not isinstance(message, bytes | bytearray):
+        # The error does not quote the message, which is confidential.
+        raise Rejected(f"a message is bytes, not {type(message).__name__}", subject="message", remedy="give its bytes")
+    check_message_size(len(message))
+    check_utf8(reason=reason)
+    check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
+
+
+def check_message_size(size: int) -> None:
+    """Raise `Rejected` if a message of `size` bytes is too large."""
+    if size > limits.QUARANTINE_MESSAGE_BYTES:
+        text = f"the message has {size} bytes, but the limit is {limits.QUARANTINE_MESSAGE_BYTES}"
+        raise Rejected(text, subject="message")
+
+
+def to_stored(message: bytes | bytearray, *, malware: bool) -> bytes | bytearray:
+    """Return the message as it would arrive by LMTP, so that SMTP can carry it at its release.
+
+    Each line ends with CRLF, and a bare CR becomes a space, as in Postfix. Malware is marked in the header, where every
+    release looks for it. Raises `Rejected` if the result is too large.
+    """
+    if not message.count(_CRLF) == message.count(b"\r") == message.count(b"\n"):
+        message = message.replace(_CRLF, b"\n").replace(b"\r", b" ").replace(b"\n", _CRLF)
+    if not message.endswith(_CRLF):
+        message = message + _CRLF  # The caller's bytearray must not change.
+    if malware and not read_verdict(bytes(message)).malware:
+        message = _MALWARE_FIELD + message
+    check_message_size(len(message))
+    return message

@@ -1,0 +1,164 @@
+"""`quarantine.hold` on a node and on a worker."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftcluster import Envelope, Worker
+from raftcluster.errors import Refusal, Rejected, Unavailable
+from raftcluster.mail.quarantine import incoming, limits, sending, uploads
+from raftcluster.mail.quarantine.delivery import BARE
+from raftcluster.mail.quarantine.messages import to_stored
+from raftcluster.testing import Cluster
+from tests.mail.quarantine.single_host import MESSAGE
+from tests.support.helpers import eventually
+from tests.support.quarantine_nodes import HOLDING, file_of
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+LARGE = MESSAGE + b"".join(b"%998d\r\n" % number for number in range(700))
+
+
+def envelope():
+    made = Envelope("a@example.net")
+    made.rcpt("ann@example.org")
+    made.rcpt("bob@example.org")
+    return made
+
+
+@pytest.fixture
+def worker(host, tmp_path):
+    host.start(workers=tmp_path / "workers.sock")
+    with Worker(tmp_path / "workers.sock") as worker:
+        yield worker
+
+
+def test_every_way_of_holding_a_message_gives_the_same_record(host, worker):
+    for message in (MESSAGE, LARGE):
+        ident = worker.quarantine.hold(envelope(), message)
+        assert host.node.quarantine.export(ident) == message
+        assert host.hold(message) == ident
+        for handle in (host.node, worker):
+            assert handle.quarantine.hold(envelope(), bytearray(message)) == ident
+            assert asyncio.run(handle.quarantine.ahold(envelope(), message)) == ident
+        worker.quarantine.release(ident, 2)
+    assert len(host.listed()) == len(host.server.taken) == 2
+
+
+def test_message_larger_than_any_frame_is_held_and_copied():
+    message = MESSAGE + (os.urandom(499).hex().encode() + b"\r\n") * 12_000
+    with Cluster(2, **HOLDING) as cluster:
+        ident = cluster.worker(0).quarantine.hold(envelope(), message, deadline=120)
+        eventually(file_of(cluster[1], ident).exists)
+        assert file_of(cluster[1], ident).read_bytes() == message
+
+
+def test_reason_is_shown_and_does_not_hide_the_subject(host, worker):
+    quarantine = host.node.quarantine
+    ident = worker.quarantine.hold(envelope(), MESSAGE, reason="score 17")
+    found = quarantine.describe(ident)
+    assert (found.reason, found.why, found.subject, found.malware) == ("score 17", "score 17", "Grüße", False)
+    assert quarantine.show(ident).reason == "score 17"
+    assert quarantine.export(ident) == MESSAGE
+
+    (host.keeper.store.folder / ident).unlink()
+    assert quarantine.describe(ident).subject == "Grüße"
+
+
+def test_sender_cannot_supply_a_reason_in_the_subject(host):
+    ident = host.hold(b"Subject: =?utf-8?q?harmless=1Fhello?=\r\n\r\n")
+    assert host.node.quarantine.describe(ident).why == ""
+
+
+def test_malware_is_released_only_on_request(host, worker):
+    ident = worker.quarantine.hold(envelope(), b"X-Virus-Status: Clean\r\n" + MESSAGE, malware=True)
+    assert worker.quarantine.is_malware(ident)
+    with pytest.raises(Rejected) as refused:
+        worker.quarantine.release(ident, 1)
+    assert refused.value.code == "quarantine-malware"
+    worker.quarantine.release(ident, 1, malware=True)
+    assert len(host.server.taken) == 1
+
+
+@given(st.lists(st.sampled_from([b"\r", b"\n", b"a", b"."])).map(b"".join))
+def test_stored_message_can_be_sent_by_smtp(message):
+    stored = to_stored(message, malware=False)
+    assert stored.endswith(b"\r\n")
+    assert not BARE.search(stored)
+    assert stored.split() == message.split()
+    assert to_stored(stored, malware=False) == stored
+
+
+@pytest.mark.parametrize("calls_before_restart", range(1, 5))
+def test_restart_of_the_node_at_any_step_holds_the_message_once(
+    host, worker, tmp_path, monkeypatch, calls_before_restart
+):
+    connection = worker._client.connection()
+    wait = connection.wait
+    calls = []
+
+    def wait_and_restart(outgoing, **options):
+        answer = wait(outgoing, **options)
+        calls.append(outgoing.call.name)
+        if len(calls) != calls_before_restart:
+            return answer
+        host.start(workers=tmp_path / "workers.sock")
+        return wait(outgoing, **options) if calls[-1] == "quarantine.hold" else answer  # As if its answer was lost.
+
+    monkeypatch.setattr(connection, "wait", wait_and_restart)
+    ident = worker.quarantine.hold(envelope(), LARGE, deadline=120)
+    assert calls.count("quarantine.upload") > len(LARGE) // sending.PART_BYTES + 1, "the message was sent again"
+    assert host.listed() == [ident]
+    assert host.node.quarantine.export(ident) == LARGE
+
+
+def test_invalid_call_is_rejected_and_leaves_no_file(host, worker, monkeypatch):
+    monkeypatch.setattr(limits, "QUARANTINE_MESSAGE_BYTES", len(LARGE) - 1)
+    for handle in (host.node, worker):
+        for arguments, options in [
+            ((Envelope("a@example.net"), MESSAGE), {}),
+            (("a@example.net", MESSAGE), {}),
+            ((envelope(), MESSAGE.decode()), {}),
+            ((envelope(), LARGE), {}),
+            ((envelope(), MESSAGE), {"reason": "x" * 2_000}),
+            ((envelope(), MESSAGE), {"reason": None}),
+            ((envelope(), MESSAGE), {"deadline": "soon"}),
+        ]:
+            with pytest.raises(Rejected):
+                handle.quarantine.hold(*arguments, **options)
+    assert host.keeper.store.ids() == []
+
+
+def test_full_quarantine_refuses_the_message(host, worker):
+    host.keeper.store.limit = 10
+    for message in (MESSAGE, LARGE):
+        with pytest.raises(Refusal, match="no room"):
+            worker.quarantine.hold(envelope(), message)
+
+
+def test_node_that_stores_no_messages_rejects_hold(host, worker):
+    host.node.quarantine.attach(b"k" * 32, lambda reference: io.BytesIO(MESSAGE), lambda *_: "250 taken")
+    with Cluster(1) as cluster:
+        for handle in (host.node, worker, cluster[0], cluster.worker(0)):
+            for message in (MESSAGE, LARGE):
+                with pytest.raises(Rejected, match="does not store messages"):
+                    handle.quarantine.hold(envelope(), message)
+
+
+def test_abandoned_uploads_give_up_their_room(host, worker, monkeypatch):
+    for number in range(incoming.QUARANTINE_INCOMING_MESSAGES):
+        worker.call("quarantine.upload", name=b"%d" % number, offset=0, part=b"x")
+    with pytest.raises(Unavailable, match="too many messages"):
+        worker.quarantine.hold(envelope(), LARGE)
+    monkeypatch.setattr(uploads, "UPLOAD_IDLE_SECONDS", 3_600.0)
+    for upload in host.keeper.uploads._uploads.values():
+        upload.last_used -= 3_601
+    assert host.listed() == []
+    ident = worker.quarantine.hold(envelope(), LARGE)
+    assert host.listed() == [ident]
