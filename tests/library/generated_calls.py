@@ -45,6 +45,7 @@ REACHED_THROUGH = {
 }
 """Programs make these calls through other methods."""
 LEFT_OUT = {
+    "quarantine.upload": "It carries a part of a large message for `quarantine.hold`.",
     "has_result": "A client asks this by itself when it repeats a call.",
     **dict.fromkeys(["status", "status.metrics"], "It describes the process and the moment."),
     **dict.fromkeys(
@@ -106,6 +107,7 @@ VALUES: dict[str, list[Any]] = {
     "key": ["a/b", "a/c", "d"],
     "kind": ["sender"],
     "mails": [[], [(EIGHT_BIT, "a@b.example")], [(f"user{n}@example.org", "a@b.example") for n in range(120)]],
+    "message": [BODY],
     "moment": [0.0, 4e9, -1.0],
     "node": ["mx0", "mx9"],
     "part": [["allow", "sender", ["dora@example.net"], [""]]],
