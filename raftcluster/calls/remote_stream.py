@@ -3,7 +3,7 @@
 A stream is a cursor (see `raftcluster.internal.waiting.aio`) over the items that the connection receives. The node
 pauses while the reader is behind (see `server.streams.Window`). When a worker's connection is lost, an endless stream
 resumes at its position, and yields each item only once. Other streams are retried on the next connection if they have
-not delivered anything yet.
+not delivered anything yet. A position is valid only in its cluster, so in another one the stream raises `FellBehind`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from raftcluster.calls.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Idle, Iteration
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 
@@ -45,6 +46,8 @@ class RemoteCursor:
     ) -> None:
         self.on_item: Callable[[], None] = lambda: None
         """Called on the connection's thread when there is something to take."""
+        self.binding = ClusterBinding()
+        """Binds the calls that read or store a position in this stream."""
         self._client = client
         self._call = call
         self._arguments = arguments
@@ -72,7 +75,8 @@ class RemoteCursor:
     async def _begin(self, call: Callable[..., Awaitable[Value]]) -> None:
         """Find the starting position through `call`, and request the stream."""
         if self._origin is not None:
-            position = await call(self._origin.method, **self._origin.arguments)
+            with self.binding.active():
+                position = await call(self._origin.method, **self._origin.arguments)
             if position is not None:
                 self._arguments["since"] = position
         resumption = self._call.resumption
@@ -80,7 +84,8 @@ class RemoteCursor:
         try:
             connection.check_may_wait()
             if connection.reconnects and resumption and resumption.origin and self._arguments.get("since") is None:
-                self._arguments["since"] = await call(resumption.origin)
+                with self.binding.active():
+                    self._arguments["since"] = await call(resumption.origin)
             self._connection = connection
             self._request(self._client.patience())
         except BaseException:
@@ -132,7 +137,8 @@ class RemoteCursor:
 
     def _request(self, down_timeout: float) -> None:
         assert self._connection is not None
-        outgoing = OutgoingCall(self._call, self._arguments, None, math.inf, down_timeout)
+        binding = self.binding if self._call.resumption else None
+        outgoing = OutgoingCall(self._call, self._arguments, None, math.inf, down_timeout, binding=binding)
         self._number = self._connection.send(outgoing, self._on_answer)
 
     def _on_answer(self, kind: int, value: Value) -> None:

@@ -13,6 +13,7 @@ import time
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
@@ -30,9 +31,13 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import CALL_SECONDS
 from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.retries.cluster_binding import ClusterBinding
+from raftcluster.internal.retries.request_ids import outside_once
+from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.machine import ReadTables
 
 Model = TypeVar("Model")
+T = TypeVar("T")
 
 _REFERENCE: Final = "#/$defs/"
 REPORT_SECONDS: Final = 5.0
@@ -77,6 +82,14 @@ class AsyncLoad(Protocol):
     ) -> Any: ...
 
 
+class _Registration(NamedTuple):
+    """A type that this process has registered, and the cluster in which it did so."""
+
+    model: type
+    version: int
+    binding: ClusterBinding
+
+
 class _Substitute(NamedTuple):
     """The values that `load` uses in place of stored ones that do not fit."""
 
@@ -108,47 +121,50 @@ class TypedSettings:
         self._history = history
         self._node_name = node_name
         self._report = report
-        self._models: dict[str, type] = {}
+        self._registrations: dict[str, _Registration] = {}
         # By prefix and node, while their stored values do not fit.
         self._substitutes: dict[tuple[str, str | None], _Substitute] = {}
 
     def register(self, prefix: str, model: type, version: int, deadline: float) -> int:
         """Register `model` as the type of the keys below `prefix`. See `Config.register`."""
-        version = self._register(prefix, document_of(model), version, deadline)
-        self._models[prefix] = model
+        registration = _Registration(model, version, ClusterBinding())
+        document = document_of(model)
+        with registration.binding.active():
+            version = self._register(prefix, document, version, deadline)
+        self._registrations[prefix] = registration
         return version
 
     def has_types(self) -> bool:
         """Return True if this process has registered a type."""
-        return bool(self._models)
+        return bool(self._registrations)
 
     def has_type(self, prefix: str) -> bool:
         """Return True if this process has registered a type for this prefix."""
-        return prefix in self._models
+        return prefix in self._registrations
 
     def load(self, prefix: str, model: type | None, node: str | None, consistency: Consistency, deadline: float) -> Any:
         """Return the values below `prefix` as an instance of their type. See `Config.load`.
 
         If `model` has to be registered first, the registration and the read share `deadline`.
         """
+        end = time.monotonic() + deadline
         read = self._values
-        if model is not None and prefix not in self._models:
+        if model is not None and prefix not in self._registrations:
             # Threads that get here together each register the type. That is idempotent, and a lock would make one
             # thread wait for another's deadline, and could stay locked in a forked child.
-            end = time.monotonic() + deadline
-            self._register_first_version(prefix, model, deadline)
-            read = partial(read, deadline=max(end - time.monotonic(), 0.001))
-        registered = self._models.get(prefix)
-        if registered is None:
+            self._register_implicitly(prefix, model, 1, deadline)
+            read = partial(read, deadline=_seconds_left(end))
+        if prefix not in self._registrations:
             remedy = "pass the type to load, or register it first"
             raise Rejected(f"no type was registered for {prefix}", subject=prefix, remedy=remedy)
+        registered = self._registrations[prefix].model
         if model is not None and model is not registered:
             raise Rejected(
                 f"this process has registered {registered!r:.80} for {prefix}, and not {model!r:.80}",
                 subject=prefix,
                 remedy="use one class for a prefix, or call config.register to replace it",
             )
-        stored = read(prefix, node, consistency)
+        stored = self._where_registered(prefix, partial(read, prefix, node, consistency), end)
         try:
             settings = instance_of(registered, prefix, stored)
         except InvalidValue as error:
@@ -159,6 +175,15 @@ class TypedSettings:
         if self._substitutes.pop((prefix, node), None) is not None:
             self._report(f"load {prefix} {node}", "")
         return settings
+
+    def _where_registered(self, prefix: str, read: Callable[[], T], end: float) -> T:
+        """Return the result of `read`. If the node has changed its cluster, first register the type in the new one."""
+        while True:
+            model, version, binding = self._registrations[prefix]
+            with suppress(FellBehind), binding.active():
+                return read()
+            with outside_once():  # A repetition of the enclosing block would not register again.
+                self._register_implicitly(prefix, model, version, _seconds_left(end))
 
     def _substitute(
         self, model: type, prefix: str, node: str | None, stored: Mapping[str, Value], problem: str
@@ -185,19 +210,20 @@ class TypedSettings:
         self._substitutes[prefix, node] = _Substitute(model, stored, usable, time.monotonic() + REPORT_SECONDS)
         return usable
 
-    def _register_first_version(self, prefix: str, model: type, deadline: float) -> None:
-        """Register `model` as version 1, and raise errors that make sense to the caller of `load`."""
+    def _register_implicitly(self, prefix: str, model: type, version: int, deadline: float) -> None:
+        """Register `model`, and raise errors that make sense to a caller who did not ask for that."""
         try:
-            self.register(prefix, model, 1, deadline)
+            self.register(prefix, model, version, deadline)
         except OutcomeUnknown as error:  # The next `load` registers again, so the outcome does not matter.
             raise Unavailable(error.message, subject=prefix, remedy="try again") from error
         except Rejected as error:
             if error.remedy != _OTHER_TYPE_REMEDY:
                 raise by_code(error, KINDS) from error
             raise InvalidValue(
-                f"the fields of {model.__name__} differ from those that the cluster has for version 1 of {prefix}",
+                f"the fields of {model.__name__} differ from those that the cluster has "
+                f"for version {version} of {prefix}",
                 subject=prefix,
-                remedy=f'call config.register("{prefix}", {model.__name__}, version=2) before load',
+                remedy=f'call config.register("{prefix}", {model.__name__}, version={version + 1}) before load',
             ) from error
 
     def check(
@@ -217,13 +243,18 @@ class TypedSettings:
             match change:
                 case ["set", str(key), _] | ["delete", str(key)]:
                     prefix = _split_key(key).prefix
-                    if prefix in self._models:
+                    if prefix in self._registrations:
                         touched.setdefault(prefix, []).append(change)
         if touched:
             overrides = [_split_key(key) for key in read_overrides()]
             for prefix, changed in touched.items():
-                before = _read_layers(prefix, overrides, read)
-                _check_on_all_nodes(self._models[prefix], prefix, changed, before, is_member)
+                read_layers = partial(_read_layers, prefix, overrides, read)
+                before = self._where_registered(prefix, read_layers, time.monotonic() + CALL_SECONDS)
+                _check_on_all_nodes(self._registrations[prefix].model, prefix, changed, before, is_member)
+
+
+def _seconds_left(end: float) -> float:
+    return max(end - time.monotonic(), 0.001)
 
 
 class _KeyParts(NamedTuple):

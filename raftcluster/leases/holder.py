@@ -27,23 +27,25 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.context_variables import start_without_context
 from raftcluster.internal.concurrency.supervision import join_thread
-from raftcluster.internal.host import Host
+from raftcluster.internal.host import Completion, Host
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.plain_arguments import plain_arguments, refuse_timedelta
 from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.retries.request_ids import exempt_from_once, request_id
 from raftcluster.internal.retries.turns import current_caller
 from raftcluster.internal.system import forks
 from raftcluster.internal.timing.boot_clock import boot_seconds
 from raftcluster.internal.waiting.aio import Followers
 from raftcluster.internal.waiting.completions import Submit, complete
+from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.internal.waiting.flags import Flag
 from raftcluster.internal.waiting.lines import Lines, Outlook
 from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost, read_lease
@@ -103,6 +105,8 @@ class Lease:
         self._on_lost = on_lost
         self._clock = clock
         self._token = 0
+        # Another cluster may have given the same token to someone else.
+        self._binding = ClusterBinding()
         # Time on `clock` at which the holder stops considering the lease valid.
         self._until = 0.0
         # When the current acquire request was first sent. A retry may receive the response to that first attempt.
@@ -230,7 +234,7 @@ class Lease:
         with self._releasing() as was_held:
             self._join()
             if was_held:
-                return bool(self._host.propose(NAME, ["release", self.name, self._token]))
+                return bool(self._propose(["release", self.name, self._token]))
         return was_held
 
     def __enter__(self) -> Self:
@@ -370,12 +374,12 @@ class Lease:
             if not is_held:
                 self._lose("its acquisition was interrupted", notify=False)
                 with contextlib.suppress(RaftclusterError):  # The lease then expires after its TTL.
-                    self._host.propose(NAME, ["release", self.name, token])
+                    self._propose(["release", self.name, token])
         return is_held
 
     def _send_acquire(self, request: Value) -> int:
         """Send the acquire request, and return the token. If the wait is interrupted, release any grant."""
-        send = partial(self._host.propose, NAME, request, id=request_id(None))
+        send = partial(self._propose, request, id=request_id(None))
         try:
             token, _ = send()
         except RaftclusterError:
@@ -383,7 +387,7 @@ class Lease:
         except BaseException:  # Raised by a signal handler.
             with contextlib.suppress(RaftclusterError):  # Any granted lease then expires after its TTL.
                 token, _ = send()  # The same request id gets the same response.
-                self._host.propose(NAME, ["release", self.name, token])
+                self._propose(["release", self.name, token])
             raise
         return int(token)
 
@@ -412,6 +416,7 @@ class Lease:
 
     def _request(self, is_retry: bool) -> Value:
         """Return the acquire command and, on the first attempt, record the time from which the TTL is counted."""
+        self._binding = ClusterBinding()
         host = self._host
         command = ["acquire", self.name, host.id, host.name, int(self._ttl * 1000), int(self._at_least * 1000)]
         if not is_retry:
@@ -420,7 +425,15 @@ class Lease:
 
     def _sender(self, command: Value) -> Submit:
         """Return the function that sends a command under the next request id."""
-        return partial(self._host.submit, NAME, command, id=request_id(None))
+        return partial(self._submit, self._binding, command, id=request_id(None))
+
+    def _propose(self, command: Value, *, id: bytes | None = None) -> Value:
+        with self._binding.active():
+            return self._host.propose(NAME, command, id=id)
+
+    def _submit(self, binding: ClusterBinding, command: Value, callback: Completion, **options: Any) -> None:
+        with binding.active():
+            self._host.submit(NAME, command, callback, **options)
 
     def _start(self, sent_at: float, token: int) -> bool:
         """Start holding the granted lease, and start its renewal thread.
@@ -494,7 +507,7 @@ class Lease:
         left = max(0.05, self._until - now)
         on_renewed = partial(self._on_renewed, self._token)
         try:
-            self._host.submit(NAME, command, on_renewed, deadline=min(limits.CALL_SECONDS, self._ttl / 3, left))
+            self._submit(self._binding, command, on_renewed, deadline=min(limits.CALL_SECONDS, self._ttl / 3, left))
         except RaftclusterError as error:  # the node has stopped for good: the TTL runs out, and the holder is notified
             on_renewed(None, error)
 
@@ -504,7 +517,7 @@ class Lease:
             return  # the lease was released and reacquired in the meantime
         if self._renewal_sent_at is not None and error is None:
             self._extend_validity(self._renewal_sent_at)
-        elif isinstance(error, Rejected) and error.code == LeaseLost.code:
+        elif isinstance(error, Rejected) and error.code in (LeaseLost.code, FellBehind.code):
             self._until = 0.0
         else:
             self._renew_at = self._clock() + RETRY_SECONDS

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 import weakref
-from functools import partial
 from operator import itemgetter
 from typing import Final, Protocol
 
@@ -101,9 +100,14 @@ class RemoteNotifications(ApiPart):
         if batch < 1:
             raise Rejected(f"batch={batch} is invalid", subject="batch", remedy="give 1 or more")
 
+        def advance(position: int) -> None:
+            with remote.binding.active():
+                self.advance(consumer, position)
+
         async def aadvance(position: int) -> None:
             async with self._commits.take(is_local=False, deadline=limits.CALL_SECONDS):
-                await self.aadvance(consumer, position)
+                with remote.binding.active():
+                    await self.aadvance(consumer, position)
 
         has_reached_node = False
 
@@ -117,7 +121,6 @@ class RemoteNotifications(ApiPart):
 
         place = Origin("notifications.cursor", {"consumer": consumer})
         remote = RemoteCursor(self._client, _FOLLOW, {"since": since}, place)
-        advance = partial(self.advance, consumer)
         items = LateStartCursor(remote, may_retry)
         weakref.finalize(items, remote.close).atexit = False  # The start may succeed just after the reader has closed.
         return remote, ConsumerCursor(items, itemgetter("position"), advance, aadvance, batch)

@@ -31,7 +31,7 @@ RETRY_SECONDS: Final = 0.2
 
 
 class FellBehind(Rejected):
-    """Items that the reader has not seen yet are no longer retained."""
+    """Items that the reader has not seen yet are no longer retained, or belong to a former cluster of the node."""
 
     code = "fell-behind"
 

@@ -1,0 +1,42 @@
+"""Keeps what a process has learned in one cluster from being used in another.
+
+A worker outlives its node's cluster when the host is restored, recovered, or moved to another cluster. Each of these
+gives the cluster a new id. A position in a stream, a lease's token or a registered type then means nothing, or
+something else. Whoever remembers such a thing keeps a `ClusterBinding` with it, and makes the calls that rely on it
+under that binding. They are never sent to a node of another cluster, and raise `FellBehind` instead.
+
+A node in this process never changes its cluster, so its calls ignore bindings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+current_binding: Final[ContextVar[ClusterBinding | None]] = ContextVar("raftcluster.cluster_binding", default=None)
+
+
+class ClusterBinding:
+    """Binds calls to the cluster to which the first of them was sent. Thread-safe."""
+
+    __slots__ = ("cluster_id",)
+
+    def __init__(self) -> None:
+        self.cluster_id: str | None = None
+        """None until a call has been sent to a node that names its cluster. A node of 1.0 does not."""
+
+    @contextmanager
+    def active(self) -> Iterator[None]:
+        """Bind the calls that the current thread or task starts in the `with` block."""
+        token = current_binding.set(self)
+        try:
+            yield
+        finally:
+            current_binding.reset(token)
+
+
+def is_other_cluster(first: str | None, second: str | None) -> bool:
+    """Return whether two cluster ids are known to differ."""
+    return first != second and first is not None and second is not None
