@@ -10,6 +10,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
+from raftcluster.cli.app import app_option
 from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
 from raftcluster.cli.destroy_plan import cluster_plan
 from raftcluster.errors import NotRunning, RaftclusterError, Unavailable
@@ -21,8 +22,9 @@ from raftcluster.lifecycle import host_teardown, teardown_watch
 
 @click.command(cls=Command)
 @click.option("--confirm", metavar="NAME", help="Name of the cluster, as confirmation. [default: prompt]")
-@click.option("--every-node", is_flag=True, help="Required if there are other members: their data is deleted too.")
+@click.option("--every-node", is_flag=True, help="Required if there are other members: it applies to them too.")
 @click.option("--this-host", is_flag=True, help="Delete only this host's node: removed, stopped or without a quorum.")
+@click.option("--keep-data", is_flag=True, help="Keep the data and the program: each host becomes a cluster of one.")
 @click.option("--keep-software", is_flag=True, help="Keep the program that `push` or `setup` installed.")
 @click.option("--dry-run", is_flag=True, help="Print the steps for each node and change nothing.")
 @click.option(
@@ -31,14 +33,17 @@ from raftcluster.lifecycle import host_teardown, teardown_watch
     metavar="FILE",
     help="Delete only this node, which was down when its cluster was destroyed. FILE is the tombstone.",
 )
+@app_option
 @reason_option
 def destroy(
     confirm: str | None,
     every_node: bool,
     this_host: bool,
+    keep_data: bool,
     keep_software: bool,
     dry_run: bool,
     tombstone: BinaryIO | None,
+    app: str | None,
     reason: str,
 ) -> None:
     """Delete the data of the whole cluster, or only of this host.
@@ -53,11 +58,24 @@ def destroy(
     With --this-host, the cluster and the other hosts are not affected. The command refuses a working member: run
     `raftcluster members remove` first. If either form is interrupted, run it again.
 
+    With --keep-data, nothing is deleted but the keys and firewall rules. Each host goes on as a cluster of one, with a
+    new id and new certificates, and the held messages are divided among the hosts. A stopped node may need --app.
+
     The event log stays in DIR-destroyed, next to the data directory DIR, or else in DIR/destroyed. You may delete it.
     """
+    if this_host and (every_node or tombstone is not None):
+        raise click.UsageError("--this-host cannot be combined with --every-node or --tombstone")
+    if keep_data:
+        if tombstone is not None:
+            raise click.UsageError("the tombstone says whether the data is kept; or use --this-host --keep-data")
+        from raftcluster.cli.keep_data import dismantle, leave  # Slow: imports parts of a node.
+
+        if this_host:
+            leave(confirm, dry_run=dry_run, app=app, reason=reason)
+        else:
+            dismantle(confirm, every_node=every_node, dry_run=dry_run, app=app, reason=reason)
+        return
     if this_host:
-        if every_node or tombstone is not None:
-            raise click.UsageError("--this-host cannot be combined with --every-node or --tombstone")
         from raftcluster.cli.this_host import destroy_this_host  # Slow: imports parts of a node.
 
         destroy_this_host(confirm, keep_software=keep_software, dry_run=dry_run, reason=reason)
@@ -66,7 +84,7 @@ def destroy(
         if dry_run:
             raise click.UsageError("--tombstone has no dry run; to see the steps, use --this-host --dry-run")
         _apply_tombstone(
-            read_limited(tombstone, limits.CARRIED_BYTES, "specify the tombstone file that `destroy` saved")
+            read_limited(tombstone, limits.CARRIED_BYTES, "specify the tombstone file that `destroy` saved"), app
         )
         return
     try:
@@ -141,12 +159,17 @@ def _report(outcome: str, event_id: str, tombstone: str | None, keep_software: b
     output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, text)
 
 
-def _apply_tombstone(data: bytes) -> None:
+def _apply_tombstone(data: bytes, app: str | None) -> None:
     """Tear down this node using the tombstone in `data`. If the node is not running, work directly on its files."""
     try:
         event_id = str(control().bury(data))
     except NotRunning:
         event_id = host_teardown.applied_event(data_directory(), data) or raftcluster.bury(data_directory(), data)
+    if host_teardown.keeps_data(data):
+        from raftcluster.cli.keep_data import finish  # Slow: imports parts of a node.
+
+        finish(event_id, app)
+        return
     _wait_for_removal()
     output.result({"event_id": event_id}, f"node removed; recorded as event {event_id}")
 

@@ -21,6 +21,7 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.errors import Rejected
+from raftcluster.internal.private import internals
 from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.internal.system.variables import without_comment
@@ -266,8 +267,14 @@ def serve(
         data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings
     )
     # Until here, the handlers from `entry` exit at once, so nothing above may need an orderly stop.
+    signals: list[int] = []
+
+    def stop(number: int, _: object) -> None:
+        signals.append(number)
+        service.stop()
+
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: service.stop())
+        signal.signal(number, stop)
     signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
     if not service.form():
         return
@@ -281,10 +288,16 @@ def serve(
                 raise
             # Earlier releases ignored this value, so a host that cannot use nftables must still start with it.
             log.warning("RAFTCLUSTER_NO_FIREWALL asks for the firewall, which cannot be turned on: %s", error)
-    with service:
-        if line := service.postfix_line:
-            output.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
-        service.wait()
+    while True:
+        with service:
+            if line := service.postfix_line:
+                output.echo(
+                    f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}"
+                )
+            service.wait()
+        if signals or not internals(service.node).is_leaving():
+            return
+        log.info("restarting as a cluster of one")
 
 
 def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:

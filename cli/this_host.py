@@ -38,6 +38,11 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
         lines = [
             host_plan(node.name, steps, in_full=dry_run),
             *(f"this would delete {loss}" for loss in losses),
+            *(
+                ["to go on alone with the data instead, add --keep-data"]
+                if losses and not node.is_teardown_begun
+                else []
+            ),
             *notes,
         ]
         plan = "\n".join(lines)

@@ -72,6 +72,8 @@ REMOVED: Final = "REMOVED"
 """Name of the file that a node writes when it learns that it was removed from its cluster."""
 TEARDOWN_MARKER: Final = "DESTROYED"
 """Name of the file that exists from the start of a node's teardown to its end."""
+LEAVE: Final = "leave.json"
+"""Name of the file that exists while a node turns into a cluster of one. See `raftcluster.lifecycle.leaving`."""
 
 _SMALL_FILE_BYTES: Final = 64 * MIB
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
@@ -94,7 +96,7 @@ _LEFTOVER_NAMES: Final = {
 EXTENSION_FOLDERS: Final = "folders.json"
 NODE_PATTERNS: Final = (
     *sorted({*CORE_FOLDERS, *_LEFTOVER_NAMES} - {DESTROYED}),
-    *("VERSION", STARTED, REMOVED, RAN_AS_ROOT),
+    *("VERSION", STARTED, REMOVED, LEAVE, RAN_AS_ROOT),
     *("genesis", "statement", "snapshot.part", f"{EVENTS}*", "rejoin-*-*-*-*-*", ".*.new"),
     *("alarms.json", "audit.json", "audit-config.json", "failure.json", "firewall.json", EXTENSION_FOLDERS),
     *("join.json", "machines.json", "receipts.json", "recover.json", "rejoin.json", "request.json", "restore.json"),

@@ -180,7 +180,7 @@ AREAS = (
         purpose="Use these names to add and remove members, and to manage their certificates.",
         guide="[the guide to members](../../cluster/members.md)",
         names="""
-            node.members node.tokens node.certs rejoin readdress set_firewall bury
+            node.members node.tokens node.certs rejoin readdress set_firewall bury destroy_host
             request_certificate write_bundle import_bundle
             verify_certificates node.teardown
         """,

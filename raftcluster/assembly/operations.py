@@ -8,7 +8,7 @@ from functools import wraps
 from typing import Concatenate, ParamSpec, TypeVar
 
 from raftcluster.extension import Extension
-from raftcluster.lifecycle import bootstrap
+from raftcluster.lifecycle import bootstrap, host_teardown
 from raftcluster.lifecycle import rejoin as rejoining
 from raftcluster.lifecycle import scrub as scrubbing
 from raftcluster.lifecycle.backup import recovery
@@ -50,4 +50,5 @@ rejoin = _with_mail(rejoining.rejoin)
 restore = _with_mail(restoring.restore)
 preview = _with_mail(recovery.preview)
 recover = _with_mail(recovery.recover)
+destroy_host = _with_mail(host_teardown.destroy_host)
 scrub = _with_mail(scrubbing.scrub)

@@ -464,6 +464,13 @@ CATALOGUE: Final = {
             "`raftcluster destroy --this-host` deletes this node. The other hosts are not affected.",
         ),
         EventKind(
+            "a7c41f6e-52d9-4c0b-8e35-9b6d02f7c1a4",
+            "cluster-left",
+            "warning",
+            "this node has left cluster {former_id} with its data (event {event_id}); by {author}, reason: {reason}",
+            "`raftcluster destroy --keep-data` has made this node a cluster of one, with a new id and new keys.",
+        ),
+        EventKind(
             "1e0d15b2-4522-4bba-b74f-bed13e7dafcb",
             "teardown-step",
             "info",

@@ -61,6 +61,12 @@ NAMES: Final = {
     "destroy.wipe.marker": "only the marker is left",
     "destroy.wipe.directory": "the empty directory is left",
     "destroy.wipe.after": "it is removed, which is not durable",
+    # turning into a cluster of one
+    "recover.decided": "the decision is durable, and nothing has changed",
+    "recover.tables.before": "the new certificates exist, and the tables are those of the former cluster",
+    "recover.tables.after": "the tables are those of the new cluster, and the log is not",
+    "recover.identity": "node.json names the new cluster, and the former keys still exist",
+    "leave.marker": "the node is a cluster of one, and its directory is still marked",
 }
 """Each failpoint's name, and the state of the node when it is reached."""
 

@@ -20,7 +20,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Refusal, Rejected, Unavailable
+from raftcluster.errors import (
+    FrameError,
+    MissingPrivilege,
+    RaftclusterError,
+    Refusal,
+    Rejected,
+    StorageFull,
+    Unavailable,
+)
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
@@ -29,36 +37,39 @@ from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
-from raftcluster.internal.error_classes import try_again
+from raftcluster.internal.error_classes import NOT_ENABLED, try_again
 from raftcluster.internal.host import Host
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.membership.api import administer, facts_of, read
+from raftcluster.membership.api import administer, check_note, facts_of, read
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
+from raftcluster.membership.joining.node_record import LEFT
+from raftcluster.membership.state import features
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.membership.trust.manifests import is_endorsed, majority
+from raftcluster.storage import disk
 from raftcluster.storage.directory import DESTROYED, DataDirectory, archive, node_names, refusals, replace_file
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import TlsStream
 
 log = get_queued_logger("raftcluster.cluster")
 
-_PLAN_REQUESTS: Final[Mapping[bool, dict[str, Value]]] = {
-    False: {"plan": True},
-    True: {"plan": True, "keep_software": True},
-}
-"""The message that requests a member's teardown plan, for each value of `keep_software`."""
+_PLAN_OPTIONS: Final = ("keep_software", "keep_data")
+"""The keys that a request for a member's teardown plan may have besides "plan". Each is present only if it is true."""
+_DISK_FULL: Final = "cannot keep its data, because its disk is full"
 UNREACHED: Final = (
     "is down: when it returns it asks the other hosts for the tombstone and does all of this automatically; "
     "or run there: raftcluster destroy --this-host"
@@ -88,6 +99,7 @@ class ClusterDestruction:
         quorum: Callable[[], Quorum],
         on_destroyed: Callable[[], None],
         notes: Callable[[], Sequence[str]] = tuple,
+        divisibles: Sequence[Divisible] = (),
     ) -> None:
         """Store the parts of the node that the destruction needs.
 
@@ -102,13 +114,21 @@ class ClusterDestruction:
         self._marking = threading.Lock()
         self._quorum = quorum
         self._notes = notes
+        self._divisibles = divisibles
 
     def destroy(
-        self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
+        self,
+        confirm: str,
+        *,
+        every_node: bool = False,
+        keep_software: bool = False,
+        keep_data: bool = False,
+        reason: str = "",
+        author: str = "",
     ) -> str:
         """Commit to destroying the cluster named `confirm`. The decision is committed when the call returns.
 
-        Software installed by `push` is removed as well, unless `keep_software` is set.
+        Software installed by `push` is removed as well, unless `keep_software` or `keep_data` is set.
 
         Returns:
             The id of the event that every node records before it removes data. Calling again returns the same id.
@@ -119,10 +139,41 @@ class ClusterDestruction:
         """
         view = read(self._host)
         if view.destruction is not None and confirm == facts_of(view).name:
-            return view.destruction.event_id  # The other members may be gone by now, so do not ask for a quorum.
-        self._check_signers()
-        command = ["destroy", str(uuid.uuid4()), confirm, every_node, reason, keep_software]
-        return str(administer(self._host, command, author, reason))
+            event_id = view.destruction.event_id  # The other members may be gone by now, so do not ask for a quorum.
+        elif keep_data:
+            if confirm == facts_of(view).name and (earlier := self._finished_leave()):
+                return earlier
+            self.plan(keep_data=True)  # It raises if a member cannot keep its data.
+            command = ["dismantle", str(uuid.uuid4()), confirm, every_node, reason]
+            event_id = str(administer(self._host, command, author, reason))
+        else:
+            self._check_signers()
+            command = ["destroy", str(uuid.uuid4()), confirm, every_node, reason, keep_software]
+            event_id = str(administer(self._host, command, author, reason))
+        with suppress(Unavailable):  # The node may have closed already.
+            view = read(self._host)
+        if view.destruction is not None and view.is_dismantled != keep_data:
+            outcome = "keep" if view.is_dismantled else "delete"
+            text = f"cluster {confirm} is already being destroyed, and its members {outcome} their data"
+            raise rejected("destroyed", text, subject=confirm)
+        return event_id
+
+    def _finished_leave(self) -> str:
+        """If this node has left a cluster with its data and has been alone since, return the event's id, or else ""."""
+        left = self._directory.read_node().get(LEFT)
+        return str(left["event_id"]) if left and len(read(self._host).members) == 1 else ""
+
+    def _check_all_can_keep_data(self) -> None:
+        """Raise `TryAgain` unless all members run a release that can keep its data."""
+        view = read(self._host)
+        if SAFE_DEFAULTS not in view.enabled:
+            behind = [name for each in features.listed(view) if each.name == SAFE_DEFAULTS for name in each.missing]
+            raise try_again(
+                NOT_ENABLED,
+                f"keeping the data needs release 2.0 on every member; waiting for: {', '.join(behind) or 'all'}",
+                subject=SAFE_DEFAULTS,
+                remedy="upgrade and start those members, or remove them",
+            )
 
     def _check_signers(self) -> None:
         view = read(self._host)
@@ -142,9 +193,16 @@ class ClusterDestruction:
             )
 
     def destroy_this_host(
-        self, confirm: str, *, keep_software: bool = False, dry_run: bool = False, reason: str = "", author: str = ""
+        self,
+        confirm: str,
+        *,
+        keep_software: bool = False,
+        keep_data: bool = False,
+        dry_run: bool = False,
+        reason: str = "",
+        author: str = "",
     ) -> str:
-        """Stop this node and remove its data, without involving the other members. Return the id of the event.
+        """Stop this node and remove or keep its data, without involving the other members. Return the event's id.
 
         The call returns once the teardown has started. With `dry_run`, it only checks that the node is not a working
         member, and returns "".
@@ -155,14 +213,23 @@ class ClusterDestruction:
         node = self._directory.read_node()
         if not dry_run:
             check_confirmed(node, confirm)
+        if keep_data and (earlier := self._finished_leave()):
+            return "" if dry_run else earlier
         self._check_not_working(node)
         if dry_run:
             return ""
         with self._marking:
             if marked := cleanup.find_marker(self._directory.path):
                 return marked.event_id
-            event_id = mark_this_host(self._directory, node, self._recorder, confirm, keep_software, reason, author)
-            log.warning("destroy --this-host: stopping this node and removing its data")
+            if keep_data:
+                facts_of(read(self._host))  # A node without any state has nothing to keep.
+                marker = cleanup.find_leave_marker(self._directory.path)
+                event_id = (marker or mark_leaving(self._directory, reason, author)).event_id
+            else:
+                event_id = mark_this_host(self._directory, node, self._recorder, confirm, keep_software, reason, author)
+            log.warning(
+                "destroy --this-host: stopping this node and %s its data", "keeping" if keep_data else "removing"
+            )
         self._on_destroyed()
         return event_id
 
@@ -201,28 +268,34 @@ class ClusterDestruction:
         signed = view.destruction.signatures if view.destruction else {}
         return is_endorsed(view.chain_voters(), {*self._quorum().up, *signed})
 
-    def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
+    def plan(self, *, keep_software: bool = False, keep_data: bool = False) -> list[dict[str, Value]]:
         """Implement `Teardown.plan`."""
         self._check_signers()
+        if keep_data:
+            self._check_all_can_keep_data()
+        options = {name: True for name, is_set in zip(_PLAN_OPTIONS, (keep_software, keep_data), strict=True) if is_set}
         members = sorted(read(self._host).live().values(), key=lambda each: each.name)
         # Each member that is down may cost a timeout, and the operator's prompt waits for the plan.
         with ThreadPool(_CONCURRENT_PLANS, "raftcluster-plan") as pool:
-            return list(pool.map(lambda member: self._plan_of(member, keep_software), members))
+            return list(pool.map(lambda member: self._plan_of(member, options), members))
 
-    def _plan_of(self, member: Member, keep_software: bool) -> dict[str, Value]:
-        steps = [UNREACHED]
+    def _plan_of(self, member: Member, options: Mapping[str, bool]) -> dict[str, Value]:
+        steps = [f"{UNREACHED} --keep-data" if options.get("keep_data") else UNREACHED]
         reached = False
         try:
             own = member.node_id == self._host.id
-            steps = self.steps(keep_software) if own else self._ask_plan(member.node_id, keep_software)
+            steps = self.steps(**options) if own else self._ask_plan(member.node_id, options)
             reached = True
         except RaftclusterError as error:
             log.info("no plan from %s: %s", member.name, error)
+        if _DISK_FULL in steps:
+            raise StorageFull(f"{member.name} {_DISK_FULL}", subject=member.name, remedy="free disk space there")
         return {"node": member.name, "node_id": member.node_id, "reached": reached, "steps": [*steps]}
 
-    def _ask_plan(self, peer: str, keep_software: bool) -> list[str]:
+    def _ask_plan(self, peer: str, options: Mapping[str, bool]) -> list[str]:
         with closing(self._open_stream(peer, JOIN)) as stream:
-            stream.send(_PLAN_REQUESTS[keep_software])
+            request: dict[str, Value] = {"plan": True, **options}
+            stream.send(request)
             answer = stream.receive()
         if not isinstance(answer, dict) or not isinstance(steps := answer.get("answer"), list):
             raise FrameError("the answer is not a plan", subject=peer)
@@ -230,19 +303,27 @@ class ClusterDestruction:
 
     def answer_plan(self, request: Value) -> Value:
         """If `request` asks for this node's teardown plan, return the answer. Otherwise return None."""
-        for keep_software, known in _PLAN_REQUESTS.items():
-            if request == known:
-                return {"answer": [*self.steps(keep_software)]}
-        return None
+        if not isinstance(request, dict) or request.get("plan") is not True:
+            return None
+        return {"answer": [*self.steps(**{name: request.get(name) is True for name in _PLAN_OPTIONS})]}
 
-    def steps(self, keep_software: bool = False) -> list[str]:
+    def steps(self, keep_software: bool = False, keep_data: bool = False) -> list[str]:
         """Return this node's teardown plan as a list of human-readable steps."""
         directory = self._directory
         system = self._recorder.system_log.system()
-        return [
+        if keep_data and not disk.has_space(directory.path):
+            return [_DISK_FULL]
+        steps = [
             f"record the event cluster-destroyed in {directory.events}" + (f" and {system}" if system else ""),
             f"keep the tombstone and the events in {archive(directory.path)}",
             "stop the node",
+        ]
+        if keep_data:
+            return [*steps, *leaving_steps(directory.read_node())]
+        lost = "".join(f", including its {each.name} ({each.count()})" for each in self._divisibles)
+        return [
+            *steps,
+            f"delete the cluster's data{lost}; --keep-data would keep it",
             *removal_steps(directory.path, directory.read_node(), keep_software),
             *self._notes(),
         ]
@@ -265,7 +346,7 @@ class ClusterDestruction:
             "recorded": [names.get(each, each) for each in decided.recorded],
             "missing": sorted(each.name for each in live.values() if each.node_id not in decided.recorded),
             "tombstone": str(Archive(archive(self._directory.path)).tombstone(facts.cluster_id)),
-            "notes": [*self._notes()],
+            "notes": [] if view.is_dismantled else [*self._notes()],
         }
 
     def answer(self, stream: TlsStream, request: Mapping[str, Value]) -> Value:
@@ -278,14 +359,27 @@ class ClusterDestruction:
         raise Rejected("unsupported request", subject=stream.address)
 
 
+def _firewall_step(node: Mapping[str, Any]) -> str:
+    table = table_name(node["node_id"])
+    return f"delete the nftables table inet {table}" if node.get("firewall") else "no firewall table to delete"
+
+
+def leaving_steps(node: Mapping[str, Any]) -> list[str]:
+    """Describe the steps that `leaving.finish` takes for the node whose node.json has the content `node`."""
+    return [
+        _firewall_step(node),
+        "replace the cluster's id, keys and certificates with new ones",
+        "continue as a cluster of one with the data, except for the held messages that another host keeps",
+    ]
+
+
 def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> list[str]:
     """Describe the steps that `finish` and the removal of the installed software take for the node in `path`.
 
     `node` is the content of its node.json.
     """
     mark = Mark.of_node(path, node).file
-    table = table_name(node["node_id"])
-    steps = [f"delete the nftables table inet {table}" if node.get("firewall") else "no firewall table to delete"]
+    steps = [_firewall_step(node)]
     if os.path.lexists(mark):
         steps.append(f"remove {mark}")
     if marked := cleanup.find_marker(path):
@@ -337,6 +431,14 @@ def mark_this_host(
     return event_id
 
 
+def mark_leaving(directory: DataDirectory, reason: str, author: str) -> cleanup.LeaveMarker:
+    """Like `mark_this_host`, for a host that keeps its data. Raises `StorageFull` if it lacks the space for that."""
+    check_note(author, reason)
+    if not disk.has_space(directory.path):
+        raise disk.full(directory.path, "the node needs some to become a cluster of one")
+    return cleanup.mark_leaving(directory, str(uuid.uuid4()), author, reason)
+
+
 def start_teardown(work: Callable[[], None]) -> None:
     """Run `work` on a non-daemon thread, so that the process waits for it before exiting.
 
@@ -376,6 +478,13 @@ def cancel_uninstall(path: Path) -> None:
 @contextmanager
 def _locked_marker(path: Path) -> Iterator[cleanup.TeardownMarker | None]:
     """Yield the directory's teardown marker, if any, while no other process works on the teardown."""
+    with locked_for_teardown(path):
+        yield cleanup.find_marker(path)
+
+
+@contextmanager
+def locked_for_teardown(path: Path) -> Iterator[None]:
+    """Act as the directory's owner, while no other process or thread works on its teardown."""
     with as_owner(), ExitStack() as locked:
         # The node and any number of commands may get here together. The file LOCK is among those to be removed, so
         # they take turns by locking the directory itself.
@@ -383,7 +492,19 @@ def _locked_marker(path: Path) -> Iterator[cleanup.TeardownMarker | None]:
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             locked.callback(os.close, descriptor)
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield cleanup.find_marker(path)
+        yield
+
+
+def remove_firewall(node: Mapping[str, Any], recorder: Recorder, nft: Nft | None) -> Refusal | None:
+    """Delete the node's firewall table, if it has one, and record the outcome. Return the error if that fails."""
+    if node.get("firewall"):
+        try:
+            table, restored = (nft or Nft()).remove_table(node["node_id"], node["listen"][1], node.get("before", {}))
+        except Refusal as error:
+            recorder.note("firewall-failed", table=table_name(node["node_id"]), reason=str(error))
+            return error
+        recorder.note("firewall-removed", table=table, restored=restored)
+    return None
 
 
 def _finish_locked(
@@ -399,16 +520,7 @@ def _finish_locked(
         with refusals(root):
             kept.copy_events(node["cluster_id"], root)
             kept.note_teardown()
-        firewall_error: RaftclusterError | None = None
-        if node.get("firewall"):
-            try:
-                port = node["listen"][1]
-                before = node.get("before", {})
-                table, restored = (nft or Nft()).remove_table(node["node_id"], port, before)
-                recorder.note("firewall-removed", table=table, restored=restored)
-            except Refusal as error:
-                firewall_error = error
-                recorder.note("firewall-failed", table=table_name(node["node_id"]), reason=str(error))
+        firewall_error = remove_firewall(node, recorder, nft)
         Mark.of_node(root, node).remove()
         cleanup.wipe(
             root,
@@ -447,7 +559,8 @@ def bury(
 
     Its data and its firewall table are removed. So is its data directory, unless that existed before the node was
     created. If the caller is root and `push` installed the software for this node, the software is removed as well,
-    unless the cluster was destroyed with `keep_software`.
+    unless the cluster was destroyed with `keep_software`. If it was destroyed with `keep_data`, nothing is removed, and
+    the node becomes a cluster of one when it starts.
 
     Args:
         path: The data directory of the node.
@@ -480,7 +593,7 @@ def bury(
                 try:
                     statement = destruction_recorder.accept(tombstone, "a file")
                     event_id = statement.event_id
-                    destruction_recorder.mark(event_id, statement.keep_software)
+                    destruction_recorder.mark(statement)
                 except OSError as error:
                     raise Refusal(
                         f"{path}: {error}", subject=str(path), remedy="repair the disk, then try again"

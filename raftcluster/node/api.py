@@ -559,7 +559,14 @@ class CoreNodeApi(Closing):
 
     @draws_one_id
     def destroy(
-        self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
+        self,
+        confirm: str,
+        *,
+        every_node: bool = False,
+        keep_software: bool = False,
+        keep_data: bool = False,
+        reason: str = "",
+        author: str = "",
     ) -> str:
         """Destroy the cluster, as `raftcluster destroy` does: every node stops and removes its data.
 
@@ -570,6 +577,9 @@ class CoreNodeApi(Closing):
             confirm: The name of the cluster, as a confirmation.
             every_node: Must be set if the cluster has members other than this node.
             keep_software: Leave a program that was installed over SSH on its host.
+            keep_data: Make each member a cluster of one with the data, and divide the held messages among them. Each
+                node closes, and runs as the new cluster when it is opened again. The software stays. On a node
+                that has been alone since it left a cluster, the call does nothing.
             reason: The reason for destroying the cluster, for the logs.
             author: Who requested the destruction, for the logs.
 
@@ -578,12 +588,19 @@ class CoreNodeApi(Closing):
 
         Raises:
             Rejected: `confirm` is not the cluster's name, or there are other members and `every_node` is not set.
-            TryAgain: Too few of the members that must sign the tombstone are up (code `endorsement-needed`).
+            TryAgain: Too few of the members that must sign the tombstone are up (code `endorsement-needed`), or
+                `keep_data` is set and a member still runs release 1.0 (`not-enabled`).
+            StorageFull: `keep_data` is set, and a member's disk is full.
             Unavailable: The decision was not committed.
             OutcomeUnknown: The decision may have been committed.
         """
         return self._membership.destruction.destroy(
-            confirm, every_node=every_node, keep_software=keep_software, reason=reason, author=author
+            confirm,
+            every_node=every_node,
+            keep_software=keep_software,
+            keep_data=keep_data,
+            reason=reason,
+            author=author,
         )
 
     def _bury(self, tombstone: bytes, source: str = "a file") -> str:

@@ -27,6 +27,7 @@ class NodeInternals(NamedTuple):
     extensions: Extensions
     facts: Mapping[str, Any]
     has_app: bool
+    is_leaving: Callable[[], bool]
     mesh: Mesh
     objects: Objects
     own_vote: OwnVote

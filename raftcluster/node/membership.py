@@ -25,6 +25,7 @@ from raftcluster.membership.reporting.advice import MemberStanding, Outsider
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.membership.trust.recovery_statement import PrevailingHost, RecoveryInquiry
 from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
@@ -83,6 +84,8 @@ class NodeMembership:
         self._config = config
         self._listed_observers = roster.observers if roster else frozenset[str]()
 
+        divisibles = [kind for kind in recorded_files if isinstance(kind, Divisible)]
+
         # The APIs for operators and applications.
         voters = EngineVoters(host, mesh)
         resolve = invitation_resolver(facts)
@@ -102,7 +105,7 @@ class NodeMembership:
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(
-            host, directory, mesh.open_stream, storage.recorder, voters.quorum, on_destroyed, destroy_notes
+            host, directory, mesh.open_stream, storage.recorder, voters.quorum, on_destroyed, destroy_notes, divisibles
         )
 
         # The components that handle join requests.
@@ -121,7 +124,7 @@ class NodeMembership:
         # The reconcilers bring this node's keys, voters and firewall in line with the members' table.
         software = installed_software.prefix_for(directory.path)
         self._destruction_recorder = DestructionRecorder(
-            directory, keystore, host.id, storage.recorder, system_log.sync, software
+            directory, keystore, host.id, storage.recorder, system_log.sync, software, divisibles
         )
         self.reconciler = Reconciler(
             host,

@@ -18,6 +18,7 @@ from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.forming.roster import Roster, secret_faults
 from raftcluster.membership.joining import creation
+from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.reconciliation.reconciler import GENESIS, check_not_removed
 from raftcluster.membership.state.features import ASSUMED
 from raftcluster.membership.state.records import ClusterFacts, product_name
@@ -37,6 +38,14 @@ def read_facts(directory: DataDirectory) -> dict[str, Any]:
     facts = directory.read_node()
     check_not_removed(directory, facts)
     return facts
+
+
+def current_roster(facts: dict[str, Any], roster: Roster | None) -> Roster | None:
+    """Return `roster`, or None if it lists the cluster that this node has left, whose hosts are no longer its peers."""
+    if roster is None or LEFT not in facts or roster.hosts.keys().isdisjoint(facts[LEFT]["members"]):
+        return roster
+    log.warning("the list of peers is ignored, because this host has left their cluster; remove it from the settings")
+    return None
 
 
 def store_arguments(directory: DataDirectory, facts: dict[str, Any], product: str, arbiter: bool | None) -> None:

@@ -12,14 +12,14 @@ class Teardown:
     def __init__(self, destruction: ClusterDestruction) -> None:
         self._destruction = destruction
 
-    def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
+    def plan(self, *, keep_software: bool = False, keep_data: bool = False) -> list[dict[str, Value]]:
         """Return each node's teardown plan, without changing anything.
 
         Each plan has the keys "node", "node_id", "reached" and "steps", with the steps in order.
 
-        Like `destroy`, raises `TryAgain` if too few members are up to sign the tombstone.
+        Like `destroy`, raises `TryAgain` or `StorageFull` if the members are not ready for it.
         """
-        return self._destruction.plan(keep_software=keep_software)
+        return self._destruction.plan(keep_software=keep_software, keep_data=keep_data)
 
     def progress(self) -> dict[str, Value]:
         """Return the progress of the destruction as a dict.

@@ -302,7 +302,7 @@ class RemoteTeardown(ApiPart):
     """`Node.teardown` in another process."""
 
     @CALLS.declared("teardown.plan")
-    def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
+    def plan(self, *, keep_software: bool = False, keep_data: bool = False) -> list[dict[str, Value]]:
         """Return the steps that `destroy` would take on every node."""
 
     @CALLS.declared("teardown.progress")
@@ -311,7 +311,14 @@ class RemoteTeardown(ApiPart):
 
     @CALLS.declared("teardown.destroy_this_host", part=lambda node: internals(node).destruction)
     def _destroy_this_host(
-        self, confirm: str, *, keep_software: bool = False, dry_run: bool = False, reason: str = "", author: str = ""
+        self,
+        confirm: str,
+        *,
+        keep_software: bool = False,
+        keep_data: bool = False,
+        dry_run: bool = False,
+        reason: str = "",
+        author: str = "",
     ) -> str:
         """Start tearing down only this node, and return the id of the event. A working member refuses the call.
 
@@ -375,7 +382,14 @@ class ClusterClient(StatusApi):
     @CALLS.declared("destroy")
     @draws_one_id
     def destroy(
-        self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
+        self,
+        confirm: str,
+        *,
+        every_node: bool = False,
+        keep_software: bool = False,
+        keep_data: bool = False,
+        reason: str = "",
+        author: str = "",
     ) -> str:
         """Start destroying the cluster named `confirm`. Return the id of the event that every node records."""
 

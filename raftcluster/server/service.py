@@ -145,8 +145,13 @@ class CoreService(Stoppable, Generic[NodeT]):
             if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
             self._supervisor.notify("READY=1")
-            starting.callback(self._supervisor.notify, "STOPPING=1")
+            starting.callback(self._notify_stop)
             self._running = starting.pop_all()
+
+    def _notify_stop(self) -> None:
+        # A node that leaves its cluster is started again in this process, which systemd would kill after this notice.
+        if not internals(self.node).is_leaving():
+            self._supervisor.notify("STOPPING=1")
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

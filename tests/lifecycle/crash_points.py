@@ -10,5 +10,6 @@ WIPING = (
     "destroy.wipe.after",
 )
 CRASHED_AT = {*STEPS, *(each.partition(":")[0] for each in WIPING)}
+LEAVING = ("recover.decided", "recover.tables.before", "recover.tables.after", "recover.identity", "leave.marker")
 
 MOVE = "rejoin.move"

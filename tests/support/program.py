@@ -14,7 +14,11 @@ from raftcluster.node.node import CORE_TRAILS
 from raftcluster.server.core_client import CORE_TABLES
 
 FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
-ADDITIONS = {feature: additions for table in FEATURE_TABLES for feature, additions in table.additions.items()}
+ADDITIONS = {
+    feature: [addition for each in FEATURE_TABLES for addition in each.additions.get(feature, ())]
+    for table in FEATURE_TABLES
+    for feature in table.additions
+}
 FEATURE_OF = {addition: feature for table in FEATURE_TABLES for addition, feature in table.feature_of.items()}
 FEATURES = tuple(ADDITIONS)
 AUDIT_TRAILS = [*CORE_TRAILS, *(trail for extension in load_mail() for trail in extension.audit_trails)]

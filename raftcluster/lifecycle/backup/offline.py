@@ -35,7 +35,8 @@ from raftcluster.lifecycle.machine_set import MachineSet, Migrator
 from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import FACTS, FORMER_PRODUCT, ClusterView
-from raftcluster.storage.directory import DataDirectory, read_file
+from raftcluster.membership.teardown.division import Divisible
+from raftcluster.storage.directory import LEAVE, DataDirectory, read_file
 from raftcluster.storage.former_records import FORMER
 from raftcluster.storage.log import LogStore, segment_files
 from raftcluster.storage.ports import Entry, Record
@@ -158,6 +159,17 @@ class StoppedNode(Closing):
             overlay.commit()
         self.applier.stamp = now
 
+    def keep_share(self, divisibles: Iterable[Divisible], node_id: str) -> None:
+        """Make `found_cluster` keep only this node's share of the `divisibles`. Other files are deleted at once."""
+        view = self.view()
+        overlay = self.applier.overlay
+        overlay.begin()
+        for each in divisibles:
+            each.keep_share(
+                self._directory.path, lambda machine: overlay.view(machine.name, machine.tables), view, node_id
+            )
+        overlay.commit()
+
     def found_cluster(self, genesis: Value, origin: Value, node_id: str, revision: int) -> None:
         """Persist the state as that of the new cluster that `genesis` creates, with `node_id` as its only voter.
 
@@ -238,13 +250,14 @@ def replay(
 
 
 def check_finished(path: Path) -> None:
-    """Raise `StorageRefusal` if `restore`, `recover` or `rejoin` of the data directory `path` was interrupted."""
-    for file, verb in ((RESTORE, "restore"), (RECOVER, "recover"), (REJOIN, "rejoin")):
+    """Raise `StorageRefusal` if a command that replaces the node in the data directory `path` was interrupted."""
+    commands = {LEAVE: "destroy --this-host --keep-data", RESTORE: "restore", RECOVER: "recover", REJOIN: "rejoin"}
+    for file, verb in commands.items():
         if exists(path / file):
             raise StorageRefusal(
                 f"`raftcluster {verb}` was started in {path} but did not finish",
                 subject=str(path),
-                remedy="run it again: " + shlex.join(["raftcluster", "-C", str(path), verb]),
+                remedy="run it again: " + shlex.join(["raftcluster", "-C", str(path), *verb.split()]),
             )
 
 

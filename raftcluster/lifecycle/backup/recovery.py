@@ -14,6 +14,9 @@ A recovery has these steps:
 
 Every step is idempotent, so calling `recover` again completes an interrupted recovery.
 
+A node that leaves its cluster with its data takes the same steps (`continue_alone`). It signs no statement and gives up
+no member, because its cluster does not replace the former one.
+
 Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
@@ -36,6 +39,7 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
+from raftcluster.internal import failpoints
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_owner, as_reader
@@ -51,12 +55,14 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.changes.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.joining.creation import first_generation
 from raftcluster.membership.joining.join_protocol import request_greeting
-from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.joining.node_record import LEFT, TWO_HOSTS, has_mail
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.teardown.cleanup import LeaveMarker
+from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import is_endorsed, majority
 from raftcluster.membership.trust.recovery_statement import (
@@ -68,7 +74,7 @@ from raftcluster.membership.trust.recovery_statement import (
     standing_of,
 )
 from raftcluster.migration import Migration
-from raftcluster.storage.directory import DataDirectory, damaged, read_object
+from raftcluster.storage.directory import REMOVED, DataDirectory, damaged, read_object
 from raftcluster.transport.certificates import certificate_hash, key_matches
 
 log = get_logger("raftcluster.backup")
@@ -84,10 +90,12 @@ _DECISION: Final[dict[str, type]] = {
     FORMER_KEYS: dict,
     "decided_at": int,
     "why": list,
+    LEFT: str,
 }
 """The fields of recover.json, with their types. "why" is [author, reason].
 
-A file that an older version has written may lack "why", "observers", `GIVEN_UP` and `FORMER_KEYS`.
+`LEFT` is the id of the event with which the node leaves its cluster, or "" in a recovery. A file that an older version
+has written may lack "why", "observers", `LEFT`, `GIVEN_UP` and `FORMER_KEYS`.
 """
 
 _Answers = dict[str, DataLoss | None]
@@ -315,7 +323,33 @@ def recover(
                 _check_no_unnoticed_recovery(node, recovered)
             possible_loss = _possible_loss(directory, state, node["node_id"], answering, recovered, chosen)
             decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
-            return replace(_execute(directory, node, state, decision, outlet), possible_loss=possible_loss)
+            return replace(_execute(directory, node, state, decision, chosen, outlet), possible_loss=possible_loss)
+
+
+def count_former_members(directory: DataDirectory, machines: MachineSet, features: Sequence[str] | None) -> int:
+    """Return how many other members the node's cluster has had. Raises the errors of `preview`."""
+    with _open(directory, directory.read_node(), machines, features) as state:
+        view = state.view()
+        _facts(directory, view)
+        return len(view.members) - 1
+
+
+def continue_alone(
+    directory: DataDirectory,
+    marker: LeaveMarker,
+    machines: Sequence[StateMachine | Migration],
+    extensions: Sequence[Extension],
+    features: Sequence[str] | None,
+    system_log: SystemLog | None,
+) -> None:
+    """Turn a node that leaves its cluster into a cluster of one, or finish doing so. Raises the errors of `recover`."""
+    node = directory.read_node()
+    with _open(directory, node, MachineSet(machines, extensions), features) as state:
+        decision = _stored_decision(directory.path / RECOVER)
+        if decision is None:
+            decision = _new_decision(directory, node, state, [marker.author, marker.reason]) | {LEFT: marker.event_id}
+            _store_decision(directory, node, decision)
+        _execute(directory, node, state, decision, extensions, system_log)
 
 
 def _open(
@@ -384,23 +418,36 @@ def _decide(
         _check_quorum_lost(directory, facts, state, node, answering)
         if later := _later_changes(answering):
             check_nothing_lost(later, f"stop {later[0].member} and run raftcluster recover there instead")
-    is_second_cluster = _is_cluster_alive(view, state, me, answering)
-    others = [each for each in view.live().values() if each.node_id != me]
-    decision = {
+    decision = _new_decision(directory, node, state, why)
+    if _is_cluster_alive(view, state, me, answering):
+        decision[GIVEN_UP] = {}
+    _store_decision(directory, node, decision)
+    return decision
+
+
+def _new_decision(directory: DataDirectory, node: dict[str, Any], state: StoppedNode, why: list[str]) -> dict[str, Any]:
+    view = state.view()
+    facts = _facts(directory, view)
+    keystore = Keystore(directory, facts.cluster_id, node["node_id"])
+    others = [each for each in view.live().values() if each.node_id != node["node_id"]]
+    return {
         "cluster_id": str(uuid.uuid4()),
         "former": facts.values(),
         "generation": max([*keystore.on_disk(), state.last_generation]) + 1,
         "revision": max(view.revision, keystore.revision()) + 1,
         "removed": sorted(each.name for each in others),
         "observers": sorted(each.name for each in others if each.role == "observer"),
-        GIVEN_UP: {} if is_second_cluster else {each.name: [each.host, each.port] for each in others},
+        GIVEN_UP: {each.name: [each.host, each.port] for each in others},
         FORMER_KEYS: {each.name: [each.node_id, _current_and_past_pins(each, keystore)] for each in others},
         "decided_at": int(time.time()),
         "why": why,
+        LEFT: "",
     }
-    _audit_command(decision, name, 0)  # Reject a malformed reason before storing the decision.
+
+
+def _store_decision(directory: DataDirectory, node: dict[str, Any], decision: dict[str, Any]) -> None:
+    _audit_command(decision, node["name"], 0)  # Reject a malformed reason before storing the decision.
     directory.write(RECOVER, (json.dumps(decision, indent=2, sort_keys=True) + "\n").encode())
-    return decision
 
 
 def _stored_decision(file: Path) -> dict[str, Any] | None:
@@ -408,7 +455,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
     stored = read_object(file)
     if stored is None:
         return None
-    decision = {"why": ["", ""], "observers": [], GIVEN_UP: {}, FORMER_KEYS: {}, **stored}
+    decision = {"why": ["", ""], "observers": [], LEFT: "", GIVEN_UP: {}, FORMER_KEYS: {}, **stored}
     try:
         if any(type(decision[name]) is not kind for name, kind in _DECISION.items()):
             raise ValueError("a field has the wrong type")
@@ -575,6 +622,7 @@ def _execute(
     node: dict[str, Any],
     state: StoppedNode,
     decision: dict[str, Any],
+    extensions: Sequence[Extension],
     system_log: SystemLog | None,
 ) -> Recovered:
     me = node["node_id"]
@@ -584,45 +632,56 @@ def _execute(
     facts = replace(former, cluster_id=decision["cluster_id"], founder=me)
     view = state.view()
     keystore = Keystore(directory, facts.cluster_id, me)
+    left = decision[LEFT]
+    failpoints.reach("recover.decided")
     if _facts(directory, view).cluster_id != facts.cluster_id:
-        member = view.live()[me]
-        genesis = first_generation(keystore, generation, facts, member.name, (member.host, member.port), member.product)
-        _sign(directory, keystore, former, facts, generation, decision["decided_at"])
+        if member := view.members.get(me):
+            name, address, product = member.name, (member.host, member.port), member.product
+        else:  # The node had not caught up with its own admission.
+            name, address, product = node["name"], tuple(node["advertise"]), node["product"]
+        genesis = first_generation(keystore, generation, facts, name, address, product)
+        if left:
+            kinds = [kind for each in extensions for kind in each.recorded_files]
+            state.keep_share([kind for kind in kinds if isinstance(kind, Divisible)], me)
+        else:
+            _sign(directory, keystore, former, facts, generation, decision["decided_at"])
+        failpoints.reach("recover.tables.before")
         state.found_cluster(genesis, _audit_command(decision, node["name"], state.last[0]), me, revision)
+    failpoints.reach("recover.tables.after")
     state.reset_log()
     assert state.anchor is not None, "the tables hold the new cluster"
     index = state.anchor.index
-    about = {
-        **node,
-        "cluster_id": facts.cluster_id,
-        "cluster": facts.name,
-        "founder": me,
-        "recovered_from": {
+    removed = list(decision["removed"])
+    about = {**node, "cluster_id": facts.cluster_id, "cluster": facts.name, "founder": me}
+    if left:
+        about[LEFT] = {"event_id": left, "members": removed}
+        for field_name in ("recovered_from", "restored_from", TWO_HOSTS):
+            about.pop(field_name, None)
+        for file in (STATEMENT, REMOVED):
+            (directory.path / file).unlink(missing_ok=True)
+    else:
+        about["recovered_from"] = {
             "cluster_id": former.cluster_id,
             "decided_at": decision["decided_at"],
             "index": index,
             GIVEN_UP: decision[GIVEN_UP],
             FORMER_KEYS: decision[FORMER_KEYS],
-        },
-    }
+        }
     about.pop(RECOVERED_MEMBERS, None)
     directory.write_node(about)
+    failpoints.reach("recover.identity")
     keystore.keep(StoredTrust(revision, generation, (generation,), {}))
     keystore.forget(keystore.on_disk() - {generation})
     (directory.path / GENESIS).unlink(missing_ok=True)
     if Part.RECEIPTS in state.examination.faults:  # The former cluster's receipts no longer apply.
         directory.remove(Part.RECEIPTS)
-    removed = list(decision["removed"])
     with closing(Recorder(EventLog(directory.events), about, system_log)) as events:
         author, reason = decision["why"]
-        events.note(
-            "cluster-recovered",
-            former_id=former.cluster_id,
-            index=index,
-            removed=removed,
-            author=author,
-            reason=reason,
-        )
+        common = {"former_id": former.cluster_id, "author": author, "reason": reason}
+        if left:
+            events.note("cluster-left", event_id=left, **common)
+        else:
+            events.note("cluster-recovered", index=index, removed=removed, **common)
     directory.remove(RECOVER)
     observers = list(decision["observers"])
     return Recovered(

@@ -17,6 +17,7 @@ from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.system.file_status import is_file
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.copies.copies import fetch_copy
+from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.mail.quarantine.ids import time_of
 from raftcluster.mail.quarantine.machine import (
     EXPIRIES,
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
 
 
-class MessageFiles(RecordedFiles):
+class MessageFiles(RecordedFiles, MessageDivision):
     """The files of the held messages, stored in `folder` within the data directory."""
 
     name = "held messages"
@@ -49,6 +50,7 @@ class MessageFiles(RecordedFiles):
 
         `held_mail` is None if the node runs without the quarantine.
         """
+        self._context = context
         self._host = context.host
         self._links = context.links
         self._directory = context.directory

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.internal.machines.feature_gate import FeatureTable
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS, FeatureTable
 
 UPKEEP: Final = "raftcluster.quarantine-upkeep"
 """Feature flag for the commands and rules listed in `FEATURES`.
@@ -21,6 +21,11 @@ FEATURES: Final = FeatureTable(
             "quarantine command evict",
             "quarantine command discard-many",
             "quarantine rule retention",
+        ],
+        SAFE_DEFAULTS: [
+            "quarantine command end-hand-over",
+            "quarantine command hand-over",
+            "quarantine command keep",
         ],
     }
 )

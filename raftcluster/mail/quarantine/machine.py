@@ -6,7 +6,8 @@ Tables
     releases  id + number (2, big endian) -> the fields of `Release` after the number; no row while it is held
     expiries  expires (8) + id -> ""
     state     "token" -> the last claim's token; "count", "bytes" of all messages; "settings": see `settings`;
-              "retention" -> the id up to which a changed retention was applied, while that is under way
+              "retention" -> the id up to which a changed retention was applied, while that is under way;
+              "hand-over" -> `HandOver`; "keeper " + id -> the id of the node that keeps the message (see `division`)
     acts      the `trail` of releases and discards: see `QuarantineAct`
 
 Commands
@@ -19,6 +20,9 @@ Commands
     ["discard-many", ids, author, node name, reason]                                    -> [discarded, claimed ids]
     ["evict", ids, node name]                                                           -> the ids that are gone
     ["settings", changes, author, node name, reason]                                    -> None
+    ["hand-over", node id, node name]                                                   -> the time at which it began
+    ["end-hand-over", node id, that time, whether it is complete or else canceled]      -> None
+    ["keep", node id, ids]                                                              -> None: the first claim wins
 
 `claim-again` can also move a recipient from delivered to claimed, provided that no other claim was made since the one
 that it names. The recipient then counts as not having the message until this claim delivers it.
@@ -49,6 +53,7 @@ from raftcluster.errors import Refusal, Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.machines.confinement import has_safe_defaults
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.internal.machines.machine_parts import (
     NUMBER,
@@ -101,7 +106,11 @@ A larger discard gets a single entry, so that it does not crowd other entries ou
 """
 RETENTION: Final = b"retention"
 """Key of the row in `state` that exists while a changed retention is being applied."""
+HAND_OVER_MS: Final = 120_000
+"""How long a member captures nothing, in case its removal is neither completed nor canceled."""
 
+_HAND_OVER: Final = b"hand-over"
+_KEEPER: Final = b"keeper "
 _TOKEN: Final = b"token"
 _COUNT: Final = b"count"
 _BYTES: Final = b"bytes"
@@ -305,6 +314,17 @@ class QuarantineAct(NamedTuple):
     """The SMTP server's answer, or the reason for the action."""
 
 
+class HandOver(NamedTuple):
+    """The pause in which a member that is being removed captures nothing. Times are cluster time in milliseconds."""
+
+    node_id: str
+    node: str
+    since: int
+    until: int
+    is_complete: bool
+    """Whether the other members have all files that this member had when the pause began."""
+
+
 class QuarantineMachine(GatedMachine):
     """The `raftcluster.machine.StateMachine` that applies the quarantine's commands."""
 
@@ -312,6 +332,7 @@ class QuarantineMachine(GatedMachine):
     schema = 2
     features = FEATURES
     tables = (MESSAGES, STATES, RELEASES, EXPIRIES, STATE, ACTS)
+    _closing_verbs = ("finish", "keep")
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
         """Apply one of the commands listed in the module's docstring."""
@@ -320,6 +341,8 @@ class QuarantineMachine(GatedMachine):
                 content, seal = Content(*fields[:-1]), fields[-1]
                 content.check()
                 check_bytes("seal", seal, SEAL_BYTES)
+                if has_safe_defaults():
+                    self._check_not_leaving(tables, time, content.node)
                 return _capture(tables, time, content, seal)
             case ["claim", ident, number, node_id, node, author, milliseconds]:
                 check_text("node", node_id, core_limits.NAME_BYTES)
@@ -359,8 +382,27 @@ class QuarantineMachine(GatedMachine):
                 check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
                 _configure(tables, changes, (author, node, time, reason))
                 return None
+            case ["hand-over", node_id, node]:
+                _check_origin(node_id=node_id, node=node)
+                _put_hand_over(tables, HandOver(node_id, node, time, time + HAND_OVER_MS, is_complete=False))
+                return time
+            case ["end-hand-over", node_id, since, bool(is_complete)]:
+                _end_hand_over(tables, time, node_id, since, is_complete)
+                return None
+            case ["keep", node_id, list(idents)] if self.gate.is_dismantled():
+                _check_origin(node_id=node_id)
+                _keep(tables, node_id, idents)
+                return None
             case _:
                 raise Rejected("malformed or unknown quarantine command", subject=NAME)
+
+    def _check_not_leaving(self, tables: ReadTables, time: int, node: str) -> None:
+        """Raise `TryAgain` if the member `node` is handing over its messages. A successor of the same name is not."""
+        pause = read_hand_over(tables)
+        if pause is None or pause.node != node or time >= pause.until:
+            return
+        if self.gate.member_named(node) in (pause.node_id, ""):  # Its last captures may arrive after its removal.
+            raise TryAgain(f"{node} is being removed, and holds no new mail", subject=node, remedy="try again later")
 
     def tick(self, tables: Tables, time: int) -> None:
         """Apply a changed retention to the next batch of messages, and remove expired messages."""
@@ -398,6 +440,10 @@ class QuarantineMachine(GatedMachine):
         elif key == SETTINGS:
             if made := codec.unpack(value):
                 check_changes(made)
+        elif key == _HAND_OVER:
+            check_row(codec.unpack(value), str, str, int, int, bool)
+        elif key.startswith(_KEEPER):
+            check_text("node", value.decode(), core_limits.NAME_BYTES)
         elif key == RETENTION:
             check_bytes("id", value or bytes(ID_BYTES), ID_BYTES)
         else:
@@ -509,6 +555,64 @@ def read_evictable(tables: ReadTables, time: int) -> list[HeldMessage]:
     """Return one batch of the oldest messages, excluding those that are being released."""
     rows = tables.scan(STATES, limit=BATCH_MESSAGES)
     return [_message(tables, ident, row) for ident, row in rows if _claimed_until(tables, ident) <= time]
+
+
+def read_batch(tables: ReadTables, after: bytes) -> list[HeldMessage]:
+    """Return one batch of the messages after the id `after`, including expired ones that are not removed yet."""
+    rows = tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)
+    return [_message(tables, ident, row) for ident, row in rows]
+
+
+def is_being_released(tables: ReadTables, time: int, ident: bytes) -> bool:
+    """Return True if a recipient of the message has a valid claim without an outcome."""
+    return time < _claimed_until(tables, ident)
+
+
+def read_hand_over(tables: ReadTables) -> HandOver | None:
+    """Return the latest hand-over that was not canceled, if there is one."""
+    row = tables.get(STATE, _HAND_OVER)
+    return None if row is None else HandOver(*codec.unpack(row))
+
+
+def read_keeper(tables: ReadTables, ident: bytes) -> str:
+    """Return the id of the node that keeps the message after the cluster's end, or "" if no node has claimed it."""
+    return (tables.get(STATE, _KEEPER + ident) or b"").decode()
+
+
+def remove_silently(tables: Tables, ident: bytes) -> None:
+    """Remove a message that lives on in another cluster. An audit entry would say that it has been dealt with."""
+    _remove(tables, ident)
+
+
+def forget_division(tables: Tables) -> None:
+    """Delete the rows that say which host keeps which message."""
+    tables.delete(STATE, _HAND_OVER)
+    while rows := tables.scan(STATE, _KEEPER, _KEEPER + b"\xff" * (ID_BYTES + 1), limit=BATCH_MESSAGES):
+        for key, _ in rows:
+            tables.delete(STATE, key)
+
+
+def _put_hand_over(tables: Tables, pause: HandOver) -> None:
+    tables.put(STATE, _HAND_OVER, codec.pack(list(pause)))
+
+
+def _end_hand_over(tables: Tables, time: int, node_id: Value, since: Value, is_complete: bool) -> None:
+    pause = read_hand_over(tables)
+    if pause is None or (pause.node_id, pause.since) != (node_id, since):
+        return
+    if is_complete:
+        _put_hand_over(tables, pause._replace(until=time + HAND_OVER_MS, is_complete=True))
+    else:
+        tables.delete(STATE, _HAND_OVER)
+
+
+def _keep(tables: Tables, node_id: str, idents: Sequence[Value]) -> None:
+    if len(idents) > BATCH_MESSAGES:
+        raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(idents)}", subject="ids")
+    for ident in idents:
+        check_bytes("id", ident, ID_BYTES)
+        if not read_keeper(tables, ident):
+            tables.put(STATE, _KEEPER + ident, node_id.encode())
 
 
 def _claimed_until(tables: ReadTables, ident: bytes) -> int:

@@ -1,6 +1,6 @@
 """Checks for data that would be lost with a member, before that member is removed or abandoned.
 
-    remove, replace   `files_only_on` checks for recorded files, such as held messages. The tables need no check,
+    remove, replace   `hand_over_files` checks for recorded files, such as held messages. The tables need no check,
                       because the remaining members commit the removal after all earlier changes. The same removal
                       is used for a member that rejoins, and for an empty host that replaces its former self.
     recover, preview  `changes_only_on` checks for later changes. `files_only_elsewhere` counts the files that the
@@ -16,7 +16,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -24,7 +24,9 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.membership.state.records import Member
+from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.status import NodeStatus
 from raftcluster.transport.connect import dial_member
@@ -73,6 +75,39 @@ def check_nothing_lost(losses: Sequence[DataLoss], remedy: str) -> None:
     if losses:
         text = "; ".join(map(str, losses))
         raise try_again("only-there", text, subject=losses[0].member, remedy=f"{remedy}; --force accepts the loss")
+
+
+def hand_over_files(
+    member: Member,
+    kinds: Sequence[CountedFiles],
+    seconds: float,
+    on_failure: ExitStack,
+    *,
+    force: bool,
+    can_pause: bool,
+) -> None:
+    """Before a running member is removed, wait until the others have its files. Raises `TryAgain` unless `force`.
+
+    With `can_pause`, the member adds no `Divisible` files from now on, and the log records whether the others have all
+    of them. The member needs to know that if it keeps its data. `on_failure` gets the callbacks that end the pause.
+    """
+    divisibles = [kind for kind in kinds if can_pause and isinstance(kind, Divisible)]
+    with outside_once(), suppress(*[RaftclusterError] if force else []):
+        pauses = [(kind, kind.begin_hand_over(member)) for kind in divisibles]
+        for kind, pause in pauses:
+            on_failure.callback(_cancel_hand_over, kind, member, pause)
+        if force:  # Wait only for the copies that are under way.
+            losses = files_only_on(member, [kind for kind in kinds if kind in divisibles], min(seconds, POLL_INTERVAL))
+        else:
+            losses = files_only_on(member, kinds, seconds)
+        check_nothing_lost(losses, f"keep {member.name} running, and try again when another member has fetched them")
+        for kind, pause in pauses:
+            kind.complete_hand_over(member, pause)
+
+
+def _cancel_hand_over(kind: Divisible, member: Member, pause: int) -> None:
+    with outside_once(), suppress(RaftclusterError):  # The pause also ends by itself.
+        kind.cancel_hand_over(member, pause)
 
 
 def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float) -> list[DataLoss]:

@@ -17,6 +17,8 @@ It is used to recognize a retry of a `join` or `rejoin` that has already succeed
 """
 TWO_HOSTS: Final = "two_hosts"
 """Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
+LEFT: Final = "left"
+"""Field of node.json after leaving a cluster with the data: the "event_id", and the other "members" by name."""
 
 
 def own_fields(

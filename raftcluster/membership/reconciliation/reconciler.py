@@ -44,6 +44,7 @@ from raftcluster.membership.state.features import check_understood
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.membership.teardown.tombstone import DestructionStatement
 from raftcluster.membership.trust import endorsement
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import REMOVED, DataDirectory, knows_removal
@@ -473,7 +474,7 @@ class Reconciler(Background):
                 assert view.destruction is not None
                 heard = {*view.destruction.recorded, me}
                 unheard = sorted(member.name for member in view.live().values() if member.node_id not in heard)
-                self._tear_down(view.destruction.event_id, view.destruction.keep_software, unheard)
+                self._tear_down(DestructionStatement.of_view(view), unheard)
             case _:
                 raise AssertionError(action)
 
@@ -609,11 +610,12 @@ class Reconciler(Background):
             log.warning("no valid tombstone for this cluster from %s: %s", source, printable(str(error)))
             self._tombstone = None
             return
-        self._tear_down(statement.event_id, statement.keep_software)
+        self._tear_down(statement)
 
-    def _tear_down(self, event_id: str, keep_software: bool, unheard: Sequence[str] = ()) -> None:
-        self._destruction_recorder.mark(event_id, keep_software, unheard)
-        log.warning("cluster destroyed: stopping this node and removing its data")
+    def _tear_down(self, statement: DestructionStatement, unheard: Sequence[str] = ()) -> None:
+        self._destruction_recorder.mark(statement, unheard)
+        outcome = "keeping" if statement.keep_data else "removing"
+        log.warning("cluster destroyed: stopping this node and %s its data", outcome)
         self._on_destroyed()
         self._stopped = True
 
@@ -655,6 +657,7 @@ def removed_error(directory: DataDirectory, node: dict[str, Any]) -> Removed:
         f"{node['name']} was removed from cluster {node['cluster']}",
         subject=str(node["name"]),
         remedy=f"to delete this node, run {this_host_command(directory.path)}; "
+        "to go on alone with its data, add --keep-data; "
         f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
     )
 

@@ -206,6 +206,7 @@ ACTIONS: Final[Mapping[str, Callable[[ClusterTables, list[Any], Value], tuple[st
     "overdue": lambda tables, given, result: _overdue(tables, given[0], result),
     "transfer": lambda tables, given, result: ("transfer", _member(tables, given[0]) or "to whoever has most"),
     "prefer": lambda tables, given, result: ("prefer", ", ".join(result) or "no member"),
+    "dismantle": lambda tables, given, result: ("destroy", f"{given[1]}, keeping the data"),
     "destroy": lambda tables, given, result: ("destroy", str(given[1])),
 }
 """For each verb, the function that describes an applied command from its arguments (`given`) and its result.

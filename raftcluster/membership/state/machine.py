@@ -27,7 +27,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftcluster.codec import Value, unpack
-from raftcluster.internal.machines.feature_gate import CORE_FEATURES, GatedMachine
+from raftcluster.internal.machines.feature_gate import CORE_FEATURES, DISMANTLED, GatedMachine
 from raftcluster.machine import Tables
 from raftcluster.membership.changes import promotion, removal, roles
 from raftcluster.membership.state import audit_trail, member_commands, preference, product
@@ -104,7 +104,7 @@ class ClusterMachine(GatedMachine):
         if verb != "genesis":
             if cluster.facts() is None:
                 raise rejected("no-cluster", "the cluster has no genesis yet")
-            if verb not in destruction.ALLOWED_VERBS and tables.get(FACTS, b"destroyed") is not None:
+            if verb not in (*destruction.ALLOWED_VERBS, "dismantle") and tables.get(FACTS, b"destroyed") is not None:
                 raise rejected("destroyed", "the cluster is being destroyed: nothing changes any more")
         # Check this before applying the command, because afterward every command would look like a duplicate.
         is_repeated = note is not None and audit_trail.is_repeated(cluster, verb, arguments)
@@ -150,6 +150,7 @@ _KEYS: Final[dict[str, Callable[[bytes], bytes]]] = {
 _FACTS: Final[dict[bytes, Callable[[bytes], object]]] = {
     b"cluster": ClusterFacts.unpack,
     b"destroyed": Destruction.unpack,
+    DISMANTLED: lambda value: unpack(value) is True,
     b"active": _is_number,
     b"last": _is_number,
     b"pending": _is_number,

@@ -14,6 +14,7 @@ from typing import Final, Self, TypeVar
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.internal import limits
+from raftcluster.internal.machines.feature_gate import DISMANTLED
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.membership.state.records import (
     Amendment,
@@ -87,6 +88,10 @@ class ClusterTables:
     def destruction(self) -> Destruction | None:
         """Return the decision to destroy the cluster, if there is one."""
         return self._read(FACTS, b"destroyed", Destruction)
+
+    def is_dismantled(self) -> bool:
+        """Return True if the cluster is being destroyed, and its members keep their data."""
+        return self.get(FACTS, DISMANTLED) is not None
 
     def removing(self) -> str:
         """Return the node id of the member that is being removed, or "" if there is none."""
@@ -336,6 +341,8 @@ class ClusterView:
     """True if the newest generation was aborted even though it was allowed to exclude late members (not `patient`)."""
     aborted_generation: Generation | None = None
     """The newest generation, if it was aborted."""
+    is_dismantled: bool = False
+    """True if the members keep their data in the `destruction`."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
@@ -372,6 +379,7 @@ class ClusterView:
             standing=cluster.standing(),
             renewal_failed=aborted is not None and not aborted.patient,
             aborted_generation=aborted,
+            is_dismantled=cluster.is_dismantled(),
         )
 
     def live(self) -> dict[str, Member]:

@@ -16,6 +16,7 @@ Steps 1 and 2 are in `destruction_recorder`. After a crash, the next start or `f
 checks what it still has to do.
 
 `destroy --this-host` tears down one node by the same steps, but without a tombstone (see `lifecycle.host_teardown`).
+A node that keeps its data writes a `LeaveMarker` in step 2, and `lifecycle.leaving` replaces steps 4 and 5.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from raftcluster.internal import failpoints
 from raftcluster.internal.system.file_status import exists, is_dir, is_symlink
 from raftcluster.storage.directory import (
     EXTENSION_FOLDERS,
+    LEAVE,
     TEARDOWN_MARKER,
     DataDirectory,
     check_before,
@@ -101,6 +103,39 @@ def find_marker(path: str | os.PathLike[str]) -> TeardownMarker | None:
     check_node(content["node"], file)
     check_before(content["before"], file)
     return TeardownMarker(**content)
+
+
+@dataclass(frozen=True, slots=True)
+class LeaveMarker:
+    """The content of the file `LEAVE`: the decision that the node leaves the cluster `cluster_id` with its data."""
+
+    event_id: str
+    cluster_id: str
+    author: str
+    reason: str
+
+
+def mark_leaving(directory: DataDirectory, event_id: str, author: str, reason: str) -> LeaveMarker:
+    """Write the marker that makes the node a cluster of one before it runs again, and return it."""
+    marker = LeaveMarker(event_id, directory.read_node()["cluster_id"], author, reason)
+    directory.write(LEAVE, json.dumps(asdict(marker), indent=2, sort_keys=True).encode())
+    return marker
+
+
+def is_leaving(path: str | os.PathLike[str]) -> bool:
+    """Return True if the directory has a `LeaveMarker`."""
+    with refusals(Path(path)):
+        return exists(Path(path) / LEAVE)
+
+
+def find_leave_marker(path: Path) -> LeaveMarker | None:
+    """Return the directory's `LeaveMarker`, or None if there is none. Raises `StorageFailed` if it is damaged."""
+    content = read_object(path / LEAVE)
+    if content is None:
+        return None
+    if set(content) != set(LeaveMarker.__match_args__) or not all(isinstance(each, str) for each in content.values()):
+        raise damaged(path / LEAVE, "its fields are missing or invalid")
+    return LeaveMarker(**content)
 
 
 def is_wiped(path: str | os.PathLike[str]) -> bool:

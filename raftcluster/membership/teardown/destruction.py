@@ -8,6 +8,9 @@
 The leader goes last, so that the other nodes' reports are committed and reach them. No unrelated command is applied
 after `destroy`, so the tombstone's statement is the same on every node. The commands only store the signatures; each
 node verifies them before it acts.
+
+`dismantle` is `destroy` for members that keep their data. It also ends all changes to the other state machines (see
+`consensus.applier`), and instead of removing its data, each node becomes a cluster of one (see `lifecycle.leaving`).
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from raftcluster.codec import Value
+from raftcluster.codec import Value, pack
+from raftcluster.internal.machines.feature_gate import DISMANTLED
 from raftcluster.membership.reconciliation.actions import (
     Action,
     Alarm,
@@ -135,6 +139,15 @@ def _destroy(
     return event_id
 
 
+def _dismantle(
+    tables: WritableClusterTables, time: int, event_id: str, name: str, every_node: bool, reason: str
+) -> Value:
+    """Like `_destroy`, but the members keep their data and their software."""
+    if tables.destruction() is None:
+        tables.put(FACTS, DISMANTLED, pack(True))
+    return _destroy(tables, time, event_id, name, every_node, reason, keep_software=True)
+
+
 def _signed(tables: WritableClusterTables, time: int, node_id: str, public: bytes, signature: bytes) -> Value:
     """Store a member's signature of the tombstone."""
     decided = _decided(tables, node_id)
@@ -164,6 +177,7 @@ def _decided(tables: WritableClusterTables, node_id: str) -> Destruction:
 
 COMMANDS: Commands = {
     "destroy": (_destroy, (str, str, bool, str, bool)),
+    "dismantle": (_dismantle, (str, str, bool, str)),
     "signed": (_signed, (str, bytes, bytes)),
     "recorded": (_recorded, (str,)),
 }

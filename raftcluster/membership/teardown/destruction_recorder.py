@@ -6,12 +6,16 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError
 from raftcluster.events.catalogue import utc_time
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal import failpoints
+from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.membership.state.audit_trail import ITSELF
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, Tombstone, signature
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
@@ -20,6 +24,8 @@ from raftcluster.storage.directory import (
     DataDirectory,
     archive,
 )
+
+log = get_queued_logger("raftcluster.cluster")
 
 
 class DestructionRecorder:
@@ -36,6 +42,7 @@ class DestructionRecorder:
         recorder: Recorder,
         sync: Callable[[], object] = lambda: None,
         software: str = "",
+        divisibles: Sequence[Divisible] = (),
     ) -> None:
         """Set up the recorder. `sync` flushes the system log.
 
@@ -48,6 +55,7 @@ class DestructionRecorder:
         self._recorder = recorder
         self._sync = sync
         self._software = software
+        self._divisibles = divisibles
         self._recorded = False
 
     def local(self, view: ClusterView) -> dict[str, Any]:
@@ -78,6 +86,11 @@ class DestructionRecorder:
         Raises `OSError`.
         """
         assert view.destruction is not None
+        for each in self._divisibles if view.is_dismantled else ():
+            try:
+                each.claim_share()
+            except RaftclusterError as error:  # The others may be gone, so a retry could fail forever.
+                log.warning("some %s may be kept by more than one host: %s", each.name, error)
         self._record(Tombstone(DestructionStatement.of_view(view).pack(), view.destruction.signatures, links))
 
     def verify(self, data: bytes) -> DestructionStatement:
@@ -101,15 +114,19 @@ class DestructionRecorder:
             self._record(Tombstone.unpack(data))
         return statement
 
-    def mark(self, event_id: str, keep_software: bool, unheard: Sequence[str] = ()) -> None:
+    def mark(self, statement: DestructionStatement, unheard: Sequence[str] = ()) -> None:
         """Mark the data directory as destroyed (teardown step 2).
 
         `unheard` names the members that have not confirmed that they archived the tombstone.
         """
+        event_id = statement.event_id
         if unheard:
             self._recorder.note("members-not-heard", event_id=event_id, members=[*unheard])
         failpoints.reach("destroy.mark.before")
-        cleanup.mark(self._directory, event_id, "" if keep_software else self._software)
+        if statement.keep_data:
+            cleanup.mark_leaving(self._directory, event_id, ITSELF, statement.reason)
+        else:
+            cleanup.mark(self._directory, event_id, "" if statement.keep_software else self._software)
         failpoints.reach("destroy.mark.after")
 
     def _record(self, tombstone: Tombstone) -> None:

@@ -36,6 +36,8 @@ from raftcluster.transport.certificates import public_key, sign
 log = get_logger("raftcluster.cluster")
 
 CONTEXT: Final = "raftcluster-tombstone-v1"
+KEEP_DATA_CONTEXT: Final = "raftcluster-tombstone-keep-data-v1"
+"""The context of a statement whose members keep their data. Release 1.0 rejects it, and so deletes nothing."""
 TOMBSTONE: Final = "tombstone"
 DESTROYED: Final = "cluster-destroyed"
 """Name of the event that records the destruction."""
@@ -50,7 +52,7 @@ class DestructionStatement(TableRow):
     _NOUN = "statement"
 
     context: str
-    """Always `CONTEXT`."""
+    """`CONTEXT` or `KEEP_DATA_CONTEXT`."""
     cluster_id: str
     cluster: str
     event_id: str
@@ -65,6 +67,11 @@ class DestructionStatement(TableRow):
     keep_software: bool
     """True if the software installed by `push` stays on the hosts."""
 
+    @property
+    def keep_data(self) -> bool:
+        """True if each member becomes a cluster of one."""
+        return self.context == KEEP_DATA_CONTEXT
+
     @classmethod
     def of_view(cls, view: ClusterView) -> Self:
         """Build the statement for a cluster that is being destroyed.
@@ -75,7 +82,7 @@ class DestructionStatement(TableRow):
         decided = view.destruction
         members = {member.node_id: [member.name, member.host, member.port] for member in view.live().values()}
         return cls(
-            CONTEXT,
+            KEEP_DATA_CONTEXT if view.is_dismantled else CONTEXT,
             view.facts.cluster_id,
             view.facts.name,
             decided.event_id,
@@ -91,7 +98,7 @@ class DestructionStatement(TableRow):
         """Parse a statement. Raises `FrameError`."""
         statement = cls.unpack(data)
         kinds = (str, str, str, str, str, int, bytes, dict, bool)
-        if statement.context != CONTEXT or not all(map(isinstance, statement.values(), kinds)):
+        if statement.context not in (CONTEXT, KEEP_DATA_CONTEXT) or not all(map(isinstance, statement.values(), kinds)):
             raise FrameError("not a tombstone's statement", subject="tombstone")
         for node_id, about in statement.members.items():
             types = list(map(type, about)) if isinstance(about, list) else []

@@ -1,0 +1,85 @@
+"""`raftcluster destroy --keep-data`: makes each member, or only this host, a cluster of one."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import raftcluster
+from raftcluster.cli import output
+from raftcluster.cli.app import how_to_start, load_app
+from raftcluster.cli.common import author, confirmed, control, data_directory, progress
+from raftcluster.cli.destroy_plan import cluster_plan, host_plan
+from raftcluster.errors import NotRunning, RaftclusterError
+from raftcluster.internal.private import internals
+from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.lifecycle import host_teardown, leaving, teardown_watch
+
+
+def dismantle(confirm: str | None, *, every_node: bool, dry_run: bool, app: str | None, reason: str) -> None:
+    """Dismantle the cluster, and wait until this node has left it. The arguments are the command's options."""
+    path = data_directory()
+    try:
+        if dry_run:
+            plan = control().teardown.plan(keep_data=True)
+            output.result(plan, cluster_plan(plan, in_full=True))
+            return
+        event_id = leaving.unfinished_event(path)
+        if not event_id:
+            if confirm is None:
+                progress(cluster_plan(control().teardown.plan(keep_data=True), in_full=False))
+            name = confirmed(confirm)
+            event_id = control().destroy(name, every_node=every_node, keep_data=True, reason=reason, author=author())
+    except RaftclusterError as error:
+        if error.code == "has-members":
+            error.remedy = "check the steps with --dry-run, then add --every-node"
+        elif isinstance(error, NotRunning):
+            error.remedy += f"; to go on alone with only this host, run {this_host_command(path)} --keep-data"
+        raise
+    finish(event_id, app)
+
+
+def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -> None:
+    """Make this host's node a cluster of one. The arguments are the command's options."""
+    path = data_directory()
+    event_id = leaving.unfinished_event(path)
+    call = partial(internals(control().teardown).destroy_this_host, keep_data=True)
+    if dry_run or (confirm is None and not event_id):
+        node = leaving.read_node(path)
+        host_teardown.call_if_running(path, partial(call, "", dry_run=True))  # A working member refuses.
+        steps = leaving.plan(path)
+        plan = host_plan(node["name"], steps, in_full=True)
+        if dry_run:
+            output.result({"changed": False, "event_id": None, "steps": steps}, plan)
+            return
+        progress(plan)
+    if not event_id:
+        name = confirmed(confirm)
+        event_id = host_teardown.call_if_running(path, partial(call, name, reason=reason, author=author()))
+        event_id = event_id or _leave_stopped(name, app, reason)
+    finish(event_id, app)
+
+
+def finish(event_id: str, app: str | None) -> None:
+    """Wait until this node has left with the event `event_id`, take over if it has stopped, and print the result."""
+    path = data_directory()
+    leaving.wait_until_left(path, event_id)
+    if leaving.unfinished_event(path):
+        _leave_stopped("", app, "")
+    node = leaving.read_node(path)
+    missing = teardown_watch.unconfirmed_members(path, event_id)
+    lines = [f"{node['name']} is now a cluster of one, with the id {node['cluster_id']}; recorded as event {event_id}"]
+    lines += [
+        f"{name} has not confirmed. If it was down, it does the same when it returns; otherwise run there: "
+        "raftcluster destroy --this-host --keep-data"
+        for name in missing
+    ]
+    lines.append(f"a node that was running under `serve` restarts by itself; otherwise, {how_to_start(app)}")
+    report = {"event_id": event_id, "node": node["name"], "cluster_id": node["cluster_id"], "missing": missing}
+    output.result(report, "\n".join(lines))
+
+
+def _leave_stopped(confirm: str, app: str | None, reason: str) -> str:
+    program = load_app(app, "machines", "extensions", "features")
+    return raftcluster.destroy_host(
+        data_directory(), confirm=confirm, keep_data=True, reason=reason, author=author(), **program
+    )

@@ -1,0 +1,189 @@
+"""Divides the held messages among the clusters that result when hosts leave with their data.
+
+When a cluster is dismantled, each member claims the messages of which it has an intact file, and the first claim in the
+log wins. A member leaves a message to the host that received it, if that host is up and has the file. The mail server
+there may send the message again, and only that host would recognize it.
+
+When a running member is removed, the remaining cluster keeps all messages. The member accepts no new ones from the time
+at which the others start to check that they have its files.
+
+A host drops a message only if its own log proves that another host has it, or if it has no file to release. So a host
+that was down keeps all that it has.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.extension import NodeContext
+from raftcluster.internal.system.file_status import is_file
+from raftcluster.machine import ReadTables, StateMachine, Tables
+from raftcluster.mail.quarantine import machine
+from raftcluster.mail.quarantine.copies.copies import STREAM, ask_for_presence, ask_for_states
+from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, QuarantineMachine
+from raftcluster.mail.quarantine.proposals import propose
+from raftcluster.mail.quarantine.search.reading import is_kept_by_node
+from raftcluster.membership.state.records import Member
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.teardown.division import Divisible
+from raftcluster.storage.directory import open_file, refusals, sync_directory
+
+if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.held_mail import HeldMail
+
+READING_SECONDS: Final = 8.0
+"""Time budget for verifying files. After that, a file counts as intact, so that the others wait long enough."""
+RELEASE_SECONDS: Final = 8.0
+"""How long a member waits for the outcome of releases that were under way when the cluster ended."""
+PROPOSAL_SECONDS: Final = 10.0
+"""Timeout for a claim. Long enough to outlast an election."""
+_POLL_SECONDS: Final = 0.05
+
+
+class MessageDivision(Divisible):
+    """The `Divisible` of the held messages, whose files are in `folder` within the data directory."""
+
+    _folder: str
+    _context: NodeContext
+    _held_mail: HeldMail | None
+
+    def count(self) -> int:
+        number, _ = self._context.host.query(NAME, lambda tables, now: machine.read_usage(tables))
+        return number
+
+    # ---- Dismantling
+
+    def claim_share(self) -> None:
+        host = self._context.host
+        end_of_reading = time.monotonic() + READING_SECONDS
+        releasing: list[bytes] = []
+        after = b""
+        while messages := host.query(NAME, partial(_read_batch, after)):
+            after = messages[-1].content.id
+            releasing += host.query(NAME, partial(_read_claimed, [each.content.id for each in messages]))
+            is_reading = time.monotonic() < end_of_reading
+            usable = [each for each in messages if self._can_release(each, is_reading)]
+            if ids := sorted({each.content.id for each in usable} - self._left_to_receivers(usable, is_reading)):
+                propose(host, ["keep", host.id, [*ids]], deadline=PROPOSAL_SECONDS)
+        # Without the outcome of a release, the host that keeps the message would deliver it again.
+        end = time.monotonic() + RELEASE_SECONDS
+        while releasing and time.monotonic() < end and not self._context.closing.wait(_POLL_SECONDS):
+            releasing = host.query(NAME, partial(_read_claimed, releasing))
+
+    def _can_release(self, message: HeldMessage, is_reading: bool) -> bool:
+        if not _needs_file(message):
+            return True
+        with suppress(OSError), open_file(self._context.directory / self._folder / message.content.reference) as file:
+            return not is_reading or hashlib.file_digest(file, "sha256").digest() == message.content.digest  # type: ignore[call-overload]
+        return False
+
+    def _left_to_receivers(self, messages: Sequence[HeldMessage], is_reading: bool) -> set[bytes]:
+        """Return the ids of the messages that another member has received, and is able to claim."""
+        links = self._context.links.links()
+        peers = {each.name: each.node_id for each in self._context.node.members.list() if each.node_id in links}
+        left: set[bytes] = set()
+        questions = defaultdict[str, list[Content]](list)
+        for message in messages:
+            if (peer := peers.get(message.content.node)) is None:
+                continue
+            if not _needs_file(message):
+                left.add(message.content.id)
+            elif STREAM in links[peer].hello.get("streams", ()):
+                questions[peer].append(message.content)
+        ask = ask_for_states if is_reading else ask_for_presence
+        for peer, contents in questions.items():
+            with suppress(RaftclusterError):  # This node then claims them.
+                states = zip(contents, ask(self._context.links, peer, contents), strict=True)
+                left.update(each.id for each, state in states if state in ("intact", "unchecked"))
+        return left
+
+    # ---- Removal of a member
+
+    def begin_hand_over(self, member: Member) -> int:
+        return int(propose(self._context.host, ["hand-over", member.node_id, member.name]))
+
+    def complete_hand_over(self, member: Member, pause: int) -> None:
+        # A member that is not linked, or runs no quarantine, was not asked which files it has.
+        link = self._context.links.links().get(member.node_id)
+        is_me = member.node_id == self._context.host.id
+        was_asked = (
+            self._held_mail is not None if is_me else link is not None and STREAM in link.hello.get("streams", ())
+        )
+        if was_asked:
+            propose(self._context.host, ["end-hand-over", member.node_id, pause, True])
+
+    def cancel_hand_over(self, member: Member, pause: int) -> None:
+        propose(self._context.host, ["end-hand-over", member.node_id, pause, False])
+
+    # ---- On the stopped node
+
+    def keep_share(
+        self, directory: Path, tables_of: Callable[[StateMachine], Tables], view: ClusterView, node_id: str
+    ) -> None:
+        tables = tables_of(QuarantineMachine())
+        folder = directory / self._folder
+        is_elsewhere = _kept_elsewhere(tables, view, node_id)
+        has_deleted = False
+        with refusals(folder):
+            for message in _all_messages(tables):
+                file = folder / message.content.id.hex()
+                has_file = is_file(file)
+                if is_elsewhere(message) or (_needs_file(message) and not has_file):
+                    machine.remove_silently(tables, message.content.id)
+                    if has_file:
+                        file.unlink()
+                        has_deleted = True
+            if has_deleted:
+                sync_directory(folder)
+        machine.forget_division(tables)
+
+
+def _kept_elsewhere(tables: ReadTables, view: ClusterView, node_id: str) -> Callable[[HeldMessage], bool]:
+    """Return a function that tells whether the log proves that another host keeps a message."""
+    if view.destruction is not None:
+        # The end of this node's log may be uncommitted. But a member reports only after its claims were committed.
+        others = set(view.destruction.recorded) - {node_id}
+        return lambda message: machine.read_keeper(tables, message.content.id) in others
+
+    pause = machine.read_hand_over(tables)
+    is_removed = view.removing == node_id or node_id not in view.live()
+    if pause is None or pause.node_id != node_id or not is_removed:
+        return lambda message: False
+    other_names = {each.name for each in view.live().values() if each.node_id != node_id}
+
+    def is_handed_over(message: HeldMessage) -> bool:
+        if _needs_file(message) and not pause.is_complete:
+            return False
+        return message.captured <= pause.since or message.content.node in other_names
+
+    return is_handed_over
+
+
+def _needs_file(message: HeldMessage) -> bool:
+    """Return False if an application stores the message. It may use the same references, but has its own key."""
+    from raftcluster.mail.quarantine.held_mail import KEY  # It imports smtplib, which is slow to load.
+
+    return is_kept_by_node(message.content) and message.content.is_sealed(message.seal, [KEY])
+
+
+def _all_messages(tables: ReadTables) -> Iterator[HeldMessage]:
+    after = b""
+    while messages := machine.read_batch(tables, after):
+        yield from messages
+        after = messages[-1].content.id
+
+
+def _read_batch(after: bytes, tables: ReadTables, now: int) -> list[HeldMessage]:
+    return machine.read_batch(tables, after)
+
+
+def _read_claimed(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[bytes]:
+    return [ident for ident in ids if machine.is_being_released(tables, now, ident)]

@@ -1,0 +1,54 @@
+"""The interface for data that must end up in only one cluster when hosts leave with their data.
+
+A host that leaves keeps a copy of all tables. That is wrong for records that stand for work to be done once, such as
+held messages. Their owner implements `Divisible` on its `RecordedFiles`, and records in the log who keeps what.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from pathlib import Path
+
+from raftcluster.machine import StateMachine, Tables
+from raftcluster.membership.state.records import Member
+from raftcluster.membership.state.tables import ClusterView
+
+
+class Divisible(ABC):
+    """Records of which each should survive in exactly one cluster. In doubt, a host keeps a record that it can use."""
+
+    name: str
+
+    @abstractmethod
+    def count(self) -> int:
+        """Return the number of records in the cluster."""
+
+    @abstractmethod
+    def claim_share(self) -> None:
+        """Claim the records that this node keeps. Called after `dismantle`, before the node reports `recorded`.
+
+        Idempotent. Raises the errors of a proposal.
+        """
+
+    @abstractmethod
+    def begin_hand_over(self, member: Member) -> int:
+        """Keep a running member from adding records, because it is about to be removed. Return an id for that pause."""
+
+    @abstractmethod
+    def complete_hand_over(self, member: Member, pause: int) -> None:
+        """Record that the other members have all files that `member` had when the pause began."""
+
+    @abstractmethod
+    def cancel_hand_over(self, member: Member, pause: int) -> None:
+        """End the pause, because the member stays."""
+
+    @abstractmethod
+    def keep_share(
+        self, directory: Path, tables_of: Callable[[StateMachine], Tables], view: ClusterView, node_id: str
+    ) -> None:
+        """Delete the records and files that are not this node's share. The node is stopped.
+
+        `view` is the node's last view of the cluster that it leaves. The changes to the tables become durable later,
+        so a second call must come to the same result. Raises storage errors.
+        """

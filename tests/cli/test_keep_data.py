@@ -1,0 +1,110 @@
+"""`destroy --keep-data` with real `serve` processes, which come back as clusters of one."""
+
+from __future__ import annotations
+
+import json
+import signal
+from contextlib import suppress
+
+import pytest
+
+from raftcluster.errors import RaftclusterError, Removed, TryAgain
+from raftcluster.internal import failpoints
+from tests.lifecycle.crash_points import STEPS
+from tests.support.commands import run
+from tests.support.helpers import eventually
+from tests.support.served import SECONDS, Downgradable, ServedCluster, started
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+DISMANTLE = ("destroy", "--every-node", "--keep-data", "--confirm", "test")
+LEAVE = ("destroy", "--this-host", "--keep-data", "--confirm", "test")
+
+
+def succeeds(node, *arguments):
+    done = run(node.directory, *arguments, "--json")
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout.splitlines()[-1])
+
+
+def form(cluster):
+    cluster.grow()
+    eventually(cluster.settled, SECONDS)
+    succeeds(cluster.nodes[0], "config", "set", "shop/colour", "green")
+    return cluster.nodes
+
+
+def wait_until_alone(node):
+    """Wait until the node answers Postfix as a cluster of one, and check that it has the data."""
+
+    def is_alone():
+        with suppress(RaftclusterError):
+            status = node.client.status()
+            return status["policy"] and status["leader"] and len(status["members"]) == 1
+        return False
+
+    eventually(is_alone, SECONDS, f"{node.name} runs alone")
+    assert run(node.directory, "config", "get", "shop/colour").stdout.strip().strip('"') == "green"
+    succeeds(node, "config", "set", "shop/size", "1")
+
+
+def test_serve_restarts_as_a_cluster_of_one(tmp_path):
+    with ServedCluster(tmp_path, 2) as cluster:
+        first, second = form(cluster)
+        assert "--keep-data would keep it" in run(first.directory, "destroy", "--dry-run").stdout
+        assert "cluster of one" in run(first.directory, "destroy", "--keep-data", "--dry-run").stdout
+        assert "add --every-node" in run(first.directory, "destroy", "--keep-data", "--confirm", "test").stderr
+        assert "working member" in run(first.directory, *LEAVE).stderr
+        report = succeeds(first, *DISMANTLE)
+        assert report["missing"] == []
+        for node in (first, second):
+            wait_until_alone(node)
+        assert succeeds(first, *DISMANTLE) == succeeds(first, *LEAVE) == report
+        assert (first.stop(), second.stop()) == (0, 0)
+
+
+def test_removed_host_goes_on_alone(tmp_path):
+    with ServedCluster(tmp_path, 2) as cluster:
+        first, second = form(cluster)
+        succeeds(first, "members", "remove", second.name)
+        assert second.child.process.wait(SECONDS) == Removed.exit_code
+        assert succeeds(second, *LEAVE, "--dry-run")["steps"]
+        assert succeeds(second, *LEAVE) == succeeds(second, *LEAVE)
+        second.start()
+        for node in (first, second):
+            wait_until_alone(node)
+
+
+@pytest.mark.nightly
+def test_running_host_without_a_quorum_goes_on_alone(tmp_path):
+    with ServedCluster(tmp_path, 2) as cluster:
+        first, second = form(cluster)
+        second.kill()
+        succeeds(first, *LEAVE)
+        wait_until_alone(first)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("failpoint", [*STEPS, "recover.tables.after"])
+def test_member_that_crashes_during_the_dismantling_finishes_at_its_next_start(tmp_path, failpoint):
+    with ServedCluster(tmp_path, 2) as cluster:
+        first, second = form(cluster)
+        second.kill()
+        words = second.command()
+        variables = {failpoints.VARIABLE: failpoint, "PYTHONPATH": str(second.code)}
+        second._child = started(second.name, words, second.directory.with_suffix(".log"), **variables)
+        eventually(cluster.settled, SECONDS)
+        first.client.destroy("test", every_node=True, keep_data=True)
+        assert second.child.process.wait(SECONDS) == -signal.SIGKILL
+        second.launch()
+        for node in (first, second):
+            wait_until_alone(node)
+
+
+def test_data_cannot_be_kept_while_a_member_lacks_the_feature(tmp_path):
+    with ServedCluster(tmp_path, 1, Downgradable) as cluster:
+        (node,) = cluster.nodes
+        eventually(cluster.settled, SECONDS)
+        with pytest.raises(TryAgain, match=r"needs release 2\.0 on every member"):
+            node.client.destroy("test", keep_data=True)
+        assert node.client.teardown.progress() == {"event_id": None}

@@ -1,0 +1,284 @@
+"""Hosts leave a cluster with their data, and each held message ends up in one of the resulting clusters."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Node
+from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal, TryAgain
+from raftcluster.internal import failpoints, limits
+from raftcluster.mail.quarantine.copies import copies
+from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.membership.teardown.tombstone import Archive
+from raftcluster.storage.directory import LEAVE, archive, knows_removal
+from tests.lifecycle.crash_points import LEAVING
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
+from tests.support.helpers import eventually
+from tests.support.smtp_server import SmtpServer
+
+pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
+
+LMTP = ("127.0.0.1", 0)
+SUBJECTS = itertools.count()
+
+
+@pytest.fixture
+def three(tmp_path):
+    with Cluster(tmp_path / "hosts", 3, quarantine=LMTP) as cluster:
+        yield cluster
+
+
+def hold(node):
+    envelope = Envelope("a@example.net")
+    envelope.rcpt("b@example.org")
+    return node._mail.quarantine.held_mail.hold(envelope, b"Subject: %d\r\n\r\ntext\r\n" % next(SUBJECTS))
+
+
+def files(path):
+    return set(os.listdir(path / "quarantine"))
+
+
+def held(node):
+    """The ids of a node's messages, each of which must have its file there."""
+    ids = {each.id for each in node.quarantine.list(limit=1_000).messages}
+    assert ids <= files(node._directory.path)
+    return ids
+
+
+def wait_for_copies(cluster, ids, numbers=range(3)):
+    eventually(lambda: all({*ids} <= files(cluster.path(n)) for n in numbers), what="the messages are copied")
+
+
+def reopen(stack, cluster, number, **settings):
+    """Wait until a node has closed itself, and open the cluster of one that it has become."""
+    node = cluster.nodes[number]
+    eventually(lambda: node.closed, SECONDS, "the node leaves")
+    node.close()
+    return stack.enter_context(Node.open(cluster.path(number), quarantine=LMTP, **settings))
+
+
+@contextmanager
+def arriving_mail(nodes) -> Iterator[dict[str, str]]:
+    """Keep holding mail on each node. Yields the receiving host by the id of each acknowledged message."""
+    acknowledged = {}
+    done = threading.Event()
+
+    def send(node):
+        while not done.wait(0.01):
+            try:
+                acknowledged[hold(node)] = node.name
+            except RaftclusterError:
+                continue
+
+    threads = [threading.Thread(target=send, args=(node,)) for node in nodes]
+    for thread in threads:
+        thread.start()
+    try:
+        eventually(lambda: len({*acknowledged.copy().values()}) == len(nodes), what="mail arrives")
+        yield acknowledged
+    finally:
+        done.set()
+        for thread in threads:
+            thread.join()
+
+
+def test_dismantled_members_keep_the_state_and_the_mail_that_they_received(three):
+    nodes = list(three)
+    former_id = nodes[0].cluster_id
+    nodes[0].config.set("shop/colour", "green")
+    with ExitStack() as stack:
+        with arriving_mail(nodes) as acknowledged:
+            event_id = nodes[1].destroy("test", every_node=True, keep_data=True)
+            with pytest.raises(raftcluster.Unavailable):
+                nodes[1].config.set("shop/colour", "red")
+            alone = [reopen(stack, three, number) for number in range(3)]
+        assert len({former_id, *(node.cluster_id for node in alone)}) == 4
+        shares = {node.name: held(node) for node in alone}
+        assert max(Counter(itertools.chain(*shares.values())).values()) == 1
+        assert all(ident in shares[name] for ident, name in acknowledged.items())
+        for number, node in enumerate(alone):
+            assert [each.name for each in node.members.list()] == [node.name]
+            assert node.config.get("shop/colour") == "green"
+            node.config.set("shop/colour", node.name)
+            hold(node)
+            assert node.verify().verdict == "sound"
+            events = list(raftcluster.read_events(three.path(number)))
+            for name in ("cluster-destroyed", "cluster-left"):
+                assert [each["fields"]["event_id"] for each in events if each["event"] == name] == [event_id]
+            assert node.destroy("test", every_node=True, keep_data=True) == event_id
+            assert not (three.path(number) / "quarantine-former").exists()
+
+
+def test_mail_of_a_host_that_is_down_goes_to_one_member_and_stays_on_that_host(three):
+    ids = [hold(three[2]) for _ in range(3)]
+    wait_for_copies(three, ids)
+    damaged, deleted, _ = ids
+    (three.path(0) / "quarantine" / damaged).write_bytes(b"damaged")
+    (three.path(1) / "quarantine" / deleted).unlink()
+    three.stop(2)
+    event_id = three[0].destroy("test", every_node=True, keep_data=True)
+    with ExitStack() as stack, SmtpServer() as postfix:
+        alone = [reopen(stack, three, number, release=("127.0.0.1", postfix.port)) for number in (0, 1)]
+        assert sorted([*held(alone[0]), *held(alone[1])]) == sorted(ids)
+        for node in alone:
+            for ident in held(node):
+                assert node.quarantine.release(ident, 1).state == "delivered"
+        with Node.open(three.path(2), quarantine=LMTP, ready_seconds=0) as returned:
+            eventually(lambda: returned.closed, SECONDS, "it finds the tombstone")
+        with Node.open(three.path(2), quarantine=LMTP) as node:
+            assert held(node) == set(ids)
+            assert node.destroy("test", keep_data=True) == event_id
+
+
+def test_tombstone_of_a_dismantled_cluster_deletes_nothing(three):
+    ident = hold(three[2])
+    former_id = three[2].cluster_id
+    three.stop(2)
+    three[0].destroy("test", every_node=True, keep_data=True)
+    kept = Archive(archive(three.path(0)))
+    eventually(lambda: kept.find(former_id), what="the tombstone is signed")
+    raftcluster.bury(three.path(2), kept.find(former_id))
+    with Node.open(three.path(2), quarantine=LMTP) as node:
+        assert node.cluster_id != former_id
+        assert held(node) == {ident}
+
+
+def test_decision_about_the_data_cannot_be_changed(three, monkeypatch):
+    monkeypatch.setattr("raftcluster.membership.teardown.destruction._may_wipe", lambda *_: False)
+    event_id = three[0].destroy("test", every_node=True, keep_data=True)
+    assert three[0].destroy("test", every_node=True, keep_data=True) == event_id
+    with pytest.raises(Rejected, match="its members keep their data"):
+        three[0].destroy("test", every_node=True)
+
+
+def test_plan_to_delete_names_the_option_and_the_held_messages(three):
+    wait_for_copies(three, [hold(three[0]), hold(three[1])])
+    for row in three[0].teardown.plan():
+        assert "delete the cluster's data, including its held messages (2); --keep-data would keep it" in row["steps"]
+    for row in three[0].teardown.plan(keep_data=True):
+        assert row["reached"]
+        assert not [step for step in row["steps"] if step.startswith(("remove", "for you to do"))]
+
+
+def test_full_disk_of_another_member_refuses_the_dismantling(three, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("raftcluster.storage.disk.has_space", lambda path, *_: path != three.path(2))
+        with pytest.raises(StorageFull, match="mx2 cannot keep its data"):
+            three[0].destroy("test", every_node=True, keep_data=True)
+    assert three[0].teardown.progress() == {"event_id": None}
+
+
+def test_cluster_keeps_the_mail_of_a_member_that_is_removed_while_running(three):
+    three[0].config.set("shop/colour", "green")
+    with arriving_mail(list(three)) as acknowledged:
+        three[0].members.remove("mx2")
+    eventually(lambda: knows_removal(three.path(2)), what="it learns of its removal")
+    three.stop(2)
+    event_id = raftcluster.destroy_host(three.path(2), confirm="test", keep_data=True)
+    assert raftcluster.destroy_host(three.path(2), confirm="test", keep_data=True) == event_id
+    wait_for_copies(three, acknowledged, [0, 1])
+    with Node.open(three.path(2), quarantine=LMTP) as node:
+        assert node.cluster_id != three[0].cluster_id
+        assert node.config.get("shop/colour") == "green"
+        assert held(node) == set()
+        hold(node)
+
+
+def test_successor_of_a_removed_member_holds_mail_at_once(three):
+    three[0].members.remove("mx2")
+    three.stop(2)
+    raftcluster.destroy_host(three.path(2), confirm="test")
+    token = str(three[0].members.invite("mx2"))
+    first, _, third = (("127.0.0.1", port) for port in three.ports)
+    join_with_retries(three.path(2), address=first, token=token, node="mx2", listen=third)
+    with Node.open(three.path(2), quarantine=LMTP) as node:
+        assert hold(node) in held(node)
+
+
+def test_member_holds_mail_again_after_its_removal_was_refused(three, monkeypatch):
+    def fail(stream, size):
+        raise raftcluster.Unavailable("the line is bad")
+
+    monkeypatch.setattr(copies, "_receive", fail)
+    first = hold(three[2])
+    with pytest.raises(TryAgain, match="would be lost with mx2"):
+        three[0].members.remove("mx2", wait_s=0.1)
+    second = hold(three[2])
+    three[0].members.remove("mx2", force=True)
+    three.stop(2)
+    raftcluster.destroy_host(three.path(2), confirm="test", keep_data=True)
+    with Node.open(three.path(2), quarantine=LMTP) as node:
+        assert held(node) == {first, second}
+
+
+def test_host_that_was_down_at_its_removal_keeps_all_that_it_has(three):
+    ids = {hold(three[0]), hold(three[2])}
+    wait_for_copies(three, ids)
+    three.stop(2)
+    three[0].members.remove("mx2")
+    with pytest.raises(Rejected, match="confirm with the name"):
+        raftcluster.destroy_host(three.path(2), confirm="other", keep_data=True)
+    raftcluster.destroy_host(three.path(2), confirm="test", keep_data=True)
+    with Node.open(three.path(2), quarantine=LMTP) as node:
+        assert held(node) == held(three[0]) == ids
+        assert [each.name for each in node.members.list()] == ["mx2"]
+
+
+@pytest.mark.parametrize("keep_data", [False, True])
+def test_destroy_host_refuses_a_running_node(tmp_path, monkeypatch, keep_data):
+    with Cluster(tmp_path, 1) as cluster:
+        with pytest.raises(StorageRefusal):
+            raftcluster.destroy_host(cluster.path(0), confirm="test", keep_data=keep_data)
+        cluster.stop(0)
+        assert raftcluster.destroy_host(cluster.path(0), confirm="test")
+        assert not cluster.path(0).exists()
+        assert raftcluster.destroy_host(cluster.path(0), confirm="test") == ""
+
+
+@pytest.fixture(scope="module")
+def stopped_member(tmp_path_factory, real_nodes):
+    """The directory of a stopped member with one held message, that message's id, and the cluster's id."""
+    with Cluster(tmp_path_factory.mktemp("stopped"), 2, quarantine=LMTP) as cluster:
+        return cluster.path(1), hold(cluster[1]), cluster[1].cluster_id
+
+
+def test_full_disk_refuses_leaving_and_changes_nothing(stopped_member, tmp_path, monkeypatch):
+    template, _, _ = stopped_member
+    path = shutil.copytree(template, tmp_path / "data")
+    monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 1 << 60)
+    with pytest.raises(StorageFull):
+        raftcluster.destroy_host(path, confirm="test", keep_data=True)
+    assert sorted(os.listdir(path)) == sorted(os.listdir(template))
+    assert (path / "node.json").read_bytes() == (template / "node.json").read_bytes()
+
+
+@pytest.mark.parametrize(("failpoint", "is_repeated"), [*zip(LEAVING, itertools.cycle([True, False]))])
+def test_leaving_is_finished_after_a_crash_by_a_second_call_or_by_a_start(
+    stopped_member, tmp_path, failpoint, is_repeated
+):
+    template, ident, former_id = stopped_member
+    path = Path(shutil.copytree(template, tmp_path / "data"))
+    program = "import sys, raftcluster; raftcluster.destroy_host(sys.argv[1], confirm='test', keep_data=True)"
+    child = subprocess.run([sys.executable, "-c", program, path], env={**os.environ, failpoints.VARIABLE: failpoint})
+    assert child.returncode == -signal.SIGKILL
+    if is_repeated:
+        raftcluster.destroy_host(path, confirm="test", keep_data=True)
+        assert not (path / LEAVE).exists()
+    with Node.open(path, quarantine=LMTP) as node:
+        assert node.cluster_id != former_id
+        assert held(node) == {ident}
+        assert len([each for each in (path / "certificates").iterdir() if each.is_dir()]) == 1
+        hold(node)
