@@ -52,6 +52,7 @@ class LocalNode:
     def __init__(self) -> None:
         self.host = LocalHost(all_machines())
         self.id, self.name = self.host.id, self.host.name
+        self.cluster_id = "local"
         self.propose, self.submit, self.query = self.host.propose, self.host.submit, self.host.query
         self.aquery = self.host.aquery
         self.config = Config(self.host, MemoryRows())
