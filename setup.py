@@ -1,41 +1,83 @@
-"""The optional C extension, see raftcluster/native. All else is in pyproject.toml."""
+"""Builds the optional C extension, see raftcluster/native. All else is in pyproject.toml."""
 
 import os
 import runpy
+import shutil
+import tomllib
 from pathlib import Path
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.errors import CompileError
 
-SOURCE = Path("raftcluster/native/extension.pyx")
+NAME = "raftcluster.native.extension"
 IS_WANTED = os.environ.get("RAFTCLUSTER_BUILD") != "no"  # ./run says no when it has built these sources already.
+SOURCES = runpy.run_path("raftcluster/native/sources.py")
+
+# Bounds checks stay on, and division stays Python's, so that compiled code means what its source says.
+DIRECTIVES = {
+    "language_level": 3,
+    "annotation_typing": False,
+    "nonecheck": True,
+    "auto_pickle": False,
+    "binding": False,
+}
+
+# Some headers of Python 3.12 and 3.13 take these objects for immortal, even for the limited API of 3.11. There, each
+# return would lose a reference, until the interpreter aborts.
+MORTAL_CONSTANTS = "".join(
+    f"#undef Py_RETURN_{name.upper()}\n#define Py_RETURN_{name.upper()} return Py_NewRef(Py_{name})\n"
+    for name in ("None", "True", "False", "NotImplemented")
+)
 
 
-class BuildForEveryPython(build_ext):
-    """Names the extension so that every Python finds it. From 3.15 on, the default name includes the platform."""
+def translate(folder: Path) -> list[str]:
+    """Translate the modules to C in `folder`, and return the C files. Raises `CompileError` without our Cython."""
+    try:
+        from Cython import __version__
+        from Cython.Build import cythonize
+    except ImportError:
+        raise CompileError("Cython is not installed") from None
+    if f"cython=={__version__}" not in tomllib.loads(Path("pyproject.toml").read_text())["build-system"]["requires"]:
+        raise CompileError(f"Cython {__version__} is not the version that pyproject.toml pins")
+
+    # Cython names a module after its folders, so it gets a copy of the sources that is laid out like a wheel.
+    shutil.rmtree(folder, ignore_errors=True)
+    texts = {name: file.read_text() for name, file in SOURCES["source_files"]().items()}
+    texts["raftcluster/native/extension.py"] = f"CHECKSUMS = {SOURCES['checksums']()}\n"
+    texts["raftcluster/native/extension.pxd"] = ""
+    for name, text in texts.items():
+        file = folder / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"{text}\ncdef extern from *:\n    {MORTAL_CONSTANTS!r}\n" if file.suffix == ".pxd" else text)
+        for package in Path(name).parents[:-1]:
+            (folder / package / "__init__.py").touch()
+    files = [str(folder / name) for name in texts if name.endswith(".py")]
+    modules = cythonize(files, include_path=[str(folder)], compiler_directives=DIRECTIVES, quiet=True)
+    return [source for module in modules for source in module.sources]
+
+
+class BuildExtension(build_ext):
+    """Compiles all modules into one file, which every Python finds."""
 
     def get_ext_filename(self, fullname: str) -> str:
-        return f"{fullname.replace('.', os.sep)}.abi3.so"
+        return f"{fullname.replace('.', os.sep)}.abi3.so"  # From 3.15 on, the default name includes the platform.
 
+    def build_extension(self, ext: Extension) -> None:
+        for folder in (Path("raftcluster/native"), Path(self.build_lib, "raftcluster/native")):
+            for former in folder.glob("extension.*-*.so"):  # Python would prefer it to this build.
+                former.unlink()
+        ext.sources = translate(Path(self.build_temp, "cython"))
+        super().build_extension(ext)
 
-if IS_WANTED and SOURCE.exists():  # An sdist has the generated C instead.
-    from Cython.Build import cythonize
-
-    for folder in (SOURCE.parent, *Path("build").glob(f"lib*/{SOURCE.parent}")):
-        for former in folder.glob("extension.*-*.so"):  # Python would prefer it to this build.
-            former.unlink()
-    cythonize(str(SOURCE), include_path=["."], force=True, quiet=True)
 
 extension = Extension(
-    "raftcluster.native.extension",
-    [str(SOURCE.with_suffix(".c"))],
-    define_macros=[
-        ("SOURCES_CHECKSUM", str(runpy.run_path("raftcluster/native/sources.py")["checksum"]())),
-        ("Py_LIMITED_API", "0x030B0000"),  # One build serves Python 3.11 and every later version.
-    ],
+    NAME,
+    [],
+    define_macros=[("Py_LIMITED_API", "0x030B0000")],  # One build serves Python 3.11 and every later version.
     py_limited_api=True,
-    extra_compile_args=["-g0", "-Werror=implicit-function-declaration"],
+    extra_compile_args=["-g0", "-Wno-unused-const-variable", "-Werror=implicit-function-declaration"],
     optional=True,
 )
 options = {"build_ext": {"force": True}, "bdist_wheel": {"py_limited_api": "cp311"}}
-setup(ext_modules=[extension] if IS_WANTED else [], cmdclass={"build_ext": BuildForEveryPython}, options=options)
+setup(ext_modules=[extension] if IS_WANTED else [], cmdclass={"build_ext": BuildExtension}, options=options)

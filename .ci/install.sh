@@ -129,8 +129,8 @@ prepare() { # [GROUP...]: installs their packages, and this checkout with their 
     need_python "$@"
     extras=$(listed python "$@" | sed -n 's/^+//p' | paste -sd ,)
     state=$({
-        find pyproject.toml setup.py raftcluster storage transport -name '*.toml' -o -name setup.py -o -name version.py -o -name '*.p[xy][ix]' -o -name '*.h' |
-            sort | xargs cat constraints.txt
+        find pyproject.toml setup.py raftcluster storage transport -name '*.toml' -o -name setup.py -o -name version.py -o -name '*.pxd' |
+            sort | sed 's/\(.*\)\.pxd$/& \1.py/' | xargs cat constraints.txt # A .pxd file stands for a compiled module.
         echo "$python"
         "$python" -VV
         pwd

@@ -13,3 +13,7 @@ Each submission to the log gets a number, its *ticket*. The durability rules are
 Start with the interfaces in `ports.py`, then read `log.py` and `tables.py`. `overlay.py` is the state machines' view,
 and `DESIGN.md` describes the on-disk formats. Nothing here may be used after a fork.
 """
+
+from raftcluster import native
+
+native.use_compiled_modules()

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.storage import runs
-from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.environment import LmdbError
+from raftcluster.storage.lookup import BloomFilter
 from raftcluster.storage.view import CHECKPOINT, StoreState
 
 if TYPE_CHECKING:

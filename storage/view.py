@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftcluster.internal import limits
 from raftcluster.internal.machines.row_meter import metered
 from raftcluster.storage import runs
-from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.environment import Environment, LmdbError
+from raftcluster.storage.lookup import BloomFilter, RowFinder
 from raftcluster.storage.ports import Finder, Row, size_of
-from raftcluster.storage.rows import RowFinder
 from raftcluster.storage.runs import Generations
 
 if TYPE_CHECKING:

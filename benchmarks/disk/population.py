@@ -12,7 +12,7 @@ from typing import Final
 from benchmarks.support import mail
 from benchmarks.support.aged import ALIASES, RECORDS
 from raftcluster import Mail
-from raftcluster.mail.greylist.machine.aliases import earned
+from raftcluster.mail.greylist.machine.checks import earned
 from raftcluster.mail.greylist.machine.expiry import DAY_MS
 from raftcluster.mail.greylist.machine.record import FRESH
 from raftcluster.mail.greylist.machine.settings import SettingsRevision

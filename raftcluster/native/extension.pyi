@@ -1,1 +1,1 @@
-CHECKSUM: int
+CHECKSUMS: dict[str, int]

@@ -1,23 +1,41 @@
-"""A checksum of the C extension's sources, used to detect an outdated build in a source checkout.
+"""The sources of the C extension, and their checksums, which reveal an outdated build.
 
-setup.py also runs this file, to compile the checksum into the extension.
+setup.py also runs this file, without the package.
 """
 
 from __future__ import annotations
 
-import re
+import os
 import zlib
 from pathlib import Path
+from typing import Final
 
-FOLDER = Path(__file__).resolve().parent
+MODULES: Final = (
+    "raftcluster.mail.greylist.machine.checks",
+    "raftcluster.mail.greylist.machine.standing",
+    "raftcluster.storage.lookup",
+)
+"""The compiled modules. They share one file, in which Python finds each by the last part of its name."""
+
+_ROOT: Final = Path(__file__).absolute().parents[2]
 
 
-def checksum(folder: Path = FOLDER) -> int:
-    """Return the checksum of the extension's sources, or 0 in an installed package, which has no sources."""
-    main = folder / "extension.pyx"
-    if not main.exists():
-        return 0
-    package = folder.parent  # A vendored copy has `storage` and `transport` inside it.
-    names = re.findall(r'^include "(?:raftcluster/)?(.+)"', main.read_text(), re.MULTILINE)
-    included = [package / name if (package / name).exists() else package.parent / name for name in names]
-    return zlib.crc32(b"".join(each.read_bytes() for each in (main, folder / "blake2b.h", *included)))
+def source_files() -> dict[str, Path]:
+    """Return the sources that exist here, by their names in a wheel.
+
+    An installed package has no `.pxd` files, and a frozen application has no sources at all.
+    """
+    found: dict[str, Path] = {}
+    for module in MODULES:
+        for suffix in (".py", ".pxd"):
+            name = module.replace(".", "/") + suffix
+            # A source distribution has `storage` only beside the package.
+            for file in (_ROOT / name, _ROOT / name.partition("/")[2]):
+                if os.path.isfile(file):
+                    found.setdefault(name, file)
+    return found
+
+
+def checksums() -> dict[str, int]:
+    """Return the checksum of each of the `source_files`."""
+    return {name: zlib.crc32(file.read_bytes()) for name, file in source_files().items()}

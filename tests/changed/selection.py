@@ -17,7 +17,7 @@ CONTRACTS = """
     tests/library/test_public_names.py tests/library/test_signatures.py tests/node/test_status_keys.py
     tests/server/test_call_tables.py tests/server/test_rights.py tests/server/test_worker_surface.py
     tests/released/test_replicated.py tests/released/test_stored.py tests/released/test_surface.py
-    tests/native/test_check_batch.py tests/native/test_packing.py
+    tests/native/test_packing.py
 """.split()
 """The tests of rules that a change in any package can break, such as the replay of the released logs."""
 PUBLIC_INTERFACE = ["tests/library", "tests/server"]

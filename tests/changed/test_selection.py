@@ -25,7 +25,7 @@ def test_contracts_exist_and_always_run():
     [
         ("storage/log.py", ["tests/storage"]),
         ("cli/serve.py", ["tests/cli"]),
-        ("raftcluster/mail/greylist/machine/batch.pxi", ["tests/mail/greylist"]),
+        ("raftcluster/mail/greylist/machine/checks.pxd", ["tests/mail/greylist"]),
         ("raftcluster/mail/text.py", ["tests/mail"]),
         ("raftcluster/calls/shared_socket.py", ["tests/library", "tests/server"]),
         ("raftcluster/codec.py", ["tests/library", "tests/server"]),

@@ -13,7 +13,6 @@ BUILT = (
     "docs/reference/cli.md",
     "docs/reference/python/node.md",
     "raftcluster.egg-info/PKG-INFO",
-    "raftcluster/native/extension.c",
     "raftcluster/native/extension.abi3.so",
     "tests/__pycache__/conftest.pyc",
 )

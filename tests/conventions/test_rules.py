@@ -47,7 +47,7 @@ def test_library_does_not_use_pathlib_existence_checks() -> None:
     names = "(exists|is_dir|is_file|is_socket|is_symlink)"
     question = re.compile(rf"\.{names}\(\)|Path\.{names}\b")
     asking = [path for path, text in checkout.sources(*checkout.LIBRARY).items() if question.search(text)]
-    assert asking == ["raftcluster/native/sources.py"]  # setup.py runs this file without the package.
+    assert asking == []
 
 
 @pytest.mark.slow

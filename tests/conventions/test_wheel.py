@@ -52,7 +52,6 @@ def build(folder: Path) -> None:
     for path in checkout.files():
         (folder / "source" / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(checkout.ROOT / path, folder / "source" / path)
-    # To learn the build's dependencies, setup.py would run Cython once more.
     options = ["--no-isolation", "--skip-dependency-check", f"--outdir={folder}"]
     command = [sys.executable, "-m", "build", *options, str(folder / "source")]
     done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, "CFLAGS": "-O0"})

@@ -1,1 +1,1 @@
-"""Differential tests of the C extension and its Python equivalents."""
+"""Differential tests of compiled code, the same code uncompiled, and release 1.0."""

@@ -1,4 +1,4 @@
-"""The extension and Python side by side. SEED and SCALE in the environment choose other and longer runs."""
+"""Compiled code, uncompiled code and release 1.0 side by side. SEED and SCALE choose other and longer runs."""
 
 import os
 import shutil
@@ -10,6 +10,8 @@ from itertools import zip_longest
 import pytest
 
 from raftcluster import native
+from raftcluster.native.sources import MODULES, source_files
+from tests.released.releases import environment, install
 from tests.support import checkout
 from tests.support.helpers import SEED
 
@@ -18,21 +20,49 @@ pytestmark = pytest.mark.slow
 SCALE = int(os.environ.get("SCALE", "1"))
 
 
-def start(extension, *arguments):
-    env = {**os.environ, native.VARIABLE: extension}
+LOADED = f"""
+import importlib, raftcluster
+endings = {{importlib.import_module(each).__file__[-3:] for each in {MODULES}}}
+print(raftcluster.EXTENSION_STATE.partition(":")[0], *endings)
+"""
+
+
+def start(extension, *arguments, folder=checkout.ROOT):
+    env = {**environment(folder), native.VARIABLE: extension}
     return subprocess.Popen(
-        [sys.executable, *map(str, arguments)], cwd=checkout.ROOT, env=env, stdout=subprocess.PIPE, text=True
+        [sys.executable, *map(str, arguments)], cwd=folder, env=env, stdout=subprocess.PIPE, text=True
     )
+
+
+def equal_lines(one, other):
+    """The lines that a process prints, which must be those that the other prints."""
+    print(*one.args)
+    with one, other:
+        for number, (ours, expected) in enumerate(zip_longest(one.stdout, other.stdout)):
+            assert ours == expected, f"line {number}"
+            yield ours
+    assert one.returncode == other.returncode == 0
 
 
 def common_lines(module, *arguments):
     """The lines that a module prints with the extension, which must be those that it prints without it."""
-    print(f"python -m {module}", *arguments)
-    with start("on", "-m", module, *arguments) as c, start("off", "-m", module, *arguments) as python:
-        for number, (ours, expected) in enumerate(zip_longest(c.stdout, python.stdout)):
-            assert ours == expected, f"line {number}"
-            yield ours
-    assert c.returncode == python.returncode == 0
+    assert native.EXTENSION_STATE == "in use" or native.is_turned_off()
+    return equal_lines(start("on", "-m", module, *arguments), start("off", "-m", module, *arguments))
+
+
+def outcomes(lines):
+    """Count the results in the output of `commands`: a check's by its code, and the others by their first words."""
+    results = [line.split() for line in lines if line.startswith("result")]
+    return Counter(words[2][:2] if words[1] == "0" else words[2] for words in results)
+
+
+@pytest.fixture(scope="module")
+def release(make_once):
+    def build(folder):
+        install("1.0.0", folder)
+        shutil.copytree(checkout.ROOT / "tests/native", folder / "tests/native", dirs_exist_ok=True)
+
+    return make_once("release-with-scenarios", build)
 
 
 @pytest.mark.parametrize(("extension", "state"), [("on", "in use"), ("Off", "off (RAFTCLUSTER_EXTENSION)")])
@@ -41,14 +71,59 @@ def test_version_command_shows_whether_the_extension_is_in_use(extension, state)
         assert state in command.stdout.read()
 
 
-def test_stale_c_extension_is_not_used(tmp_path):
+@pytest.mark.parametrize(("extension", "loaded"), [("on", "in use .so"), ("off", "off (RAFTCLUSTER_EXTENSION) .py")])
+def test_all_modules_are_compiled_or_none(extension, loaded):
+    with start(extension, "-c", LOADED) as command:
+        assert command.stdout.read().strip() == loaded
+
+
+def test_compiled_modules_never_hide_a_changed_source(tmp_path):
+    def loaded():
+        with start("on", "-c", LOADED, folder=tmp_path) as command:
+            return command.stdout.read().strip()
+
     changing = shutil.ignore_patterns("__pycache__")  # Other processes rename files there.
     for folder in checkout.LIBRARY:
         shutil.copytree(checkout.ROOT / folder, tmp_path / folder, symlinks=True, ignore=changing)
-    (tmp_path / "storage/rows.pxi").write_text("")
-    code = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); import raftcluster; print(raftcluster.EXTENSION_STATE)"
-    with start("on", "-c", code) as command:
-        assert command.stdout.read().startswith("outdated")
+    assert len(source_files()) == 2 * len(MODULES)
+    for name in sorted(source_files(), key=lambda name: name.endswith(".py")):
+        file = tmp_path / name
+        original = file.read_text()
+        file.write_text(original + "\n")
+        assert loaded() == "outdated .py", name
+        file.write_text(original)
+        if file.suffix == ".pxd":
+            file.unlink()  # An installed package has none, and must still notice a changed module.
+    assert loaded() == "in use .so"
+
+
+def test_every_file_of_c_types_belongs_to_a_compiled_module():
+    found = {checkout.ROOT / each for each in checkout.files() if each.suffix in (".pxd", ".pxi", ".pyx", ".h")}
+    assert found == {each.resolve() for each in source_files().values() if each.suffix == ".pxd"}
+
+
+def test_c_and_python_agree_on_damaged_rows_and_at_the_limits_of_integers():
+    counted = outcomes(common_lines("tests.native.commands", SEED, 2 * SCALE, "damaged", "batch"))
+    print(counted)
+    assert counted.keys() >= {"00", "01", "03", "04", "'error'"}
+
+
+def test_batch_gives_the_same_results_and_rows_as_single_checks():
+    batch, single = (
+        start("on", "-m", "tests.native.commands", SEED, SCALE, "damaged", way) for way in ("batch", "single")
+    )
+    assert outcomes(equal_lines(batch, single)).total() > 5_000
+
+
+def test_results_and_rows_are_those_of_release_1_0(release):
+    arguments = ["-m", "tests.native.commands", SEED, 4 * SCALE, "sound", "batch"]
+    lines = equal_lines(start("on", *arguments), start("off", *arguments[:-1], "single", folder=release))
+    assert outcomes(lines).keys() >= {"00", "01", "03", "04"}
+
+
+def test_commands_are_those_of_release_1_0(release):
+    arguments = ["-m", "tests.native.mails", SEED, 40 * SCALE]
+    assert len(list(equal_lines(start("on", *arguments), start("off", *arguments, folder=release)))) > 10_000
 
 
 def test_c_and_python_produce_equal_commands_verdicts_and_tables():

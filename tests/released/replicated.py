@@ -66,6 +66,13 @@ ON_STREAMS: dict[str, str] = {}
 """Additions to streams that need no feature -> what a released node does with each."""
 RENAMED: dict[str, str] = {}
 """A constant as a release has recorded it -> its present name, without module and leading underscore."""
+NEVER_STORED = {
+    "greylist.machine.batch._TABLES",
+    "greylist.machine.machine.DEFER",
+    "greylist.machine.rules.DEFER",
+    "greylist.machine.rules.PASS",
+}
+"""Constants of a release that `apply` no longer uses, and whose values never reached a row or a result."""
 DECLARE = "under a feature to the `features` of its state machine"
 
 
@@ -195,7 +202,7 @@ def _changed_constants(released: dict[str, str], present: dict[str, str]) -> Ite
                 f"{label} was {value} and is {present[label]}: "
                 "keep it, and use another constant once a feature is enabled"
             )
-        elif (RENAMED.get(label, _bare(label)), value) not in anywhere:
+        elif label not in NEVER_STORED and (RENAMED.get(label, _bare(label)), value) not in anywhere:
             yield (
                 f"{label} was {value}, and `apply` uses no constant of that name and value now: keep it. "
                 "If it has another name, say so in RENAMED of tests/released/replicated.py; "

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcluster.storage.bloom import BloomFilter
+from raftcluster.storage.lookup import BloomFilter
 from tests.support.helpers import SEED
 
 KEYS = 10_000

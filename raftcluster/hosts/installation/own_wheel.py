@@ -27,14 +27,13 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import EXTENSION_FILE, PACKAGE, USE_PREBUILT
 from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.internal.version import VERSION
-from raftcluster.native.sources import checksum
 
 _ENGINE: Final = "pysyncobj"
 _ROOT: Final = Path(__file__).parents[2]
 _ROOT_FOLDERS: Final = ("cli", "storage", "transport")
 """The subpackages that a checkout keeps beside the package."""
 _SUFFIXES: Final = (".py", ".pyi", ".typed", ".toml", ".yml", ".sh", ".html", ".css", ".js", ".svg")
-"""The kinds of files that the program consists of. A checkout also has design notes, C sources and editors' backups."""
+"""The kinds of files that the program consists of. A checkout also has design notes, C types and editors' backups."""
 _TAG: Final = "py3-none-any"
 """The C extension does not restrict the tag, because a host that cannot load it runs without it."""
 
@@ -94,8 +93,8 @@ def _program_files() -> dict[str, Path]:
         for path in folder.rglob("*")
         if path.suffix in _SUFFIXES and not any(part.startswith(".") for part in path.relative_to(folder).parts)
     }
-    # The sources of a checkout may have changed since the import, and the target host cannot detect a stale build.
-    if native.EXTENSION is not None and checksum() in (0, native.EXTENSION.CHECKSUM):
+    # The sources may have changed since the import, and the target host gets no `.pxd` files to compare.
+    if native.EXTENSION is not None and native.is_up_to_date(native.EXTENSION):
         files[EXTENSION_FILE] = Path(native.EXTENSION.__file__)
     return files
 

@@ -15,8 +15,7 @@ def _is_needed(module: str) -> bool:
 hiddenimports = collect_submodules("raftcluster", _is_needed) + collect_submodules("pysyncobj")
 
 datas = [
-    # If only some of its sources were present, the C extension would look for the others.
-    *collect_data_files("raftcluster", excludes=["**/*.pyx", "**/*.pxi", "**/*.h"]),
+    *collect_data_files("raftcluster", excludes=["**/*.pxd"]),
     *collect_data_files("publicsuffixlist"),
     # The metadata contains the discovery providers and the versions of the dependencies.
     *copy_metadata("raftcluster", recursive=True),

@@ -40,4 +40,4 @@ applies to the files that are being uploaded.
 LIST_EXPRESSIONS: Final = 1_000
 """Maximum number of regular expressions in one list file."""
 CHECK_PARTS: Final = 32_768
-"""Capacity of each of the C extension's caches for clients, names, domains and recipients."""
+"""Capacity of each cache for client names, sender domains or recipients."""

@@ -1,17 +1,10 @@
-"""Batched reads and writes on many non-blocking sockets.
-
-Python releases the GIL for each system call, and then has to wait to reacquire it. The C extension does that only once
-per batch.
-"""
+"""Reads and writes on many non-blocking sockets, of which any may fail."""
 
 from __future__ import annotations
 
 from socket import MSG_NOSIGNAL, socket
 
-from raftcluster.native import kernel
 
-
-@kernel
 def receive_from_each(sockets: list[socket], most_bytes: int) -> list[bytes | OSError]:
     """Return, for each socket, the bytes received or the error. The bytes are empty at the end of the stream."""
     results: list[bytes | OSError] = []
@@ -23,7 +16,6 @@ def receive_from_each(sockets: list[socket], most_bytes: int) -> list[bytes | OS
     return results
 
 
-@kernel
 def send_to_each(sockets: list[socket], messages: list[bytes]) -> list[int | OSError]:
     """Send each message on its socket. Return, for each socket, the number of bytes sent or the error."""
     results: list[int | OSError] = []

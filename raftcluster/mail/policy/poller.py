@@ -25,7 +25,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
 from raftcluster.mail.policy.batch_io import receive_from_each, send_to_each
 from raftcluster.mail.policy.connection import OnRequest, PolicyConnection
-from raftcluster.mail.policy.protocol import GRAMMAR, has_policy_request, parse_requests
+from raftcluster.mail.policy.protocol import has_policy_request, parse_requests
 
 log = get_queued_logger("raftcluster.policy")
 READ_BYTES: Final = 2_048
@@ -99,7 +99,7 @@ class PolicyPoller:
         `on_request`.
         """
         received, now = receive_from_each([each.socket for each in connections], READ_BYTES), time.monotonic()
-        for connection, data, request in zip(connections, received, parse_requests(received, GRAMMAR), strict=True):
+        for connection, data, request in zip(connections, received, parse_requests(received), strict=True):
             if isinstance(request, Mail) and connection.begin_check(now):
                 checks[connection] = request
                 continue

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster.errors import FrameError
 from raftcluster.mail.greylist import limits as greylist_limits
@@ -24,7 +24,6 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS
 from raftcluster.mail.greylist.machine.settings import Unavailable
 from raftcluster.mail.greylist.verdict import Verdict
-from raftcluster.native import kernel
 
 POLICY_LINE_BYTES: Final = 8_192
 """Maximum length of one attribute line in a policy request."""
@@ -117,10 +116,8 @@ class Parser:
         self._lines += 1
         if self._lines > POLICY_ATTRIBUTES:
             raise _malformed(f"more than {POLICY_ATTRIBUTES} attributes")
-        name, equals, value = line.removesuffix(b"\r").decode("utf-8", "backslashreplace").partition("=")
-        if not equals or not name:
+        if not _add_attributes(self._attributes, line.removesuffix(b"\r")):
             raise _malformed(f"not a name=value line: {line[:80]!r}")
-        self._attributes[name] = value
 
     def _bound(self, line_bytes: int) -> None:
         if line_bytes > POLICY_LINE_BYTES:
@@ -135,52 +132,32 @@ class Parser:
         return attributes
 
 
-class Grammar(NamedTuple):
-    """The constants that `parse_requests` needs.
-
-    The C extension reads the fields and the items of `names` by position, so their order matters.
-    """
-
-    names: tuple[str, ...] = (
-        *("request", "protocol_state", "sasl_username", "policy_context"),
-        *("client_address", "client_name", "sender", "recipient", "instance", "helo_name"),
-    )
-    """The names of the attributes that the server uses."""
-    most_bytes: int = POLICY_LINE_BYTES
-    most_lines: int = POLICY_ATTRIBUTES
-    mail_type: type[Mail] = Mail
-    access_policy: str = ACCESS_POLICY
-    rcpt: str = RCPT
-    outgoing: str = OUTGOING
-    unknown: str = UNKNOWN
-    no_address: str = NO_ADDRESS
-
-
-GRAMMAR: Final = Grammar()
-
-
-@kernel
-def parse_requests(received: list[bytes | OSError], grammar: Grammar) -> list[Request | None]:
+def parse_requests(received: list[bytes | OSError]) -> list[Request | None]:
     """Parse each read that holds exactly one small, well-formed request without carriage returns.
 
-    This is a fast path that bypasses `Parser`. The result has None for every other read.
+    Such a read needs no `Parser`. The result has None for every other read.
     """
-    return [_whole_request(data, grammar) if isinstance(data, bytes) else None for data in received]
+    return [_whole_request(data) if isinstance(data, bytes) else None for data in received]
 
 
-def _whole_request(data: bytes, grammar: Grammar) -> Request | None:
-    if len(data) > grammar.most_bytes or not data.endswith(b"\n\n"):
+def _whole_request(data: bytes) -> Request | None:
+    if len(data) > POLICY_LINE_BYTES or not data.endswith(b"\n\n") or data.find(b"\r") >= 0:
         return None
-    text = data[:-2].decode("utf-8", "backslashreplace")
-    lines, attributes = text.split("\n"), {}
-    for line in lines:
-        name, equals, value = line.partition("=")
+    attributes: dict[str, str] = {}
+    if not 0 < _add_attributes(attributes, data[:-2]) <= POLICY_ATTRIBUTES:
+        return None
+    return to_mail(attributes) or attributes
+
+
+def _add_attributes(attributes: dict[str, str], lines: bytes) -> int:
+    """Add the attributes in these lines. Return the number of lines, or 0 if one is malformed."""
+    texts = lines.decode("utf-8", "backslashreplace").split("\n")
+    for text in texts:
+        name, equals, value = text.partition("=")
         if not (name and equals):
-            return None
+            return 0
         attributes[name] = value
-    if "\r" in text or len(lines) > grammar.most_lines:
-        return None
-    return to_mail(attributes) or {name: attributes[name] for name in grammar.names if name in attributes}
+    return len(texts)
 
 
 @lru_cache(maxsize=512)  # Most answers differ only in the seconds remaining.

@@ -48,7 +48,7 @@ git -c user.name={ADMIN} -c user.email={ADMIN}@example.org commit --quiet --mess
 # The libraries as they are published, so one that comes as source must still be built, and the build tools.
 FILL_INDEX = f"""
 libraries=$({VENV}/bin/pip freeze --exclude raftcluster)
-{VENV}/bin/pip download --dest {INDEX} $libraries setuptools wheel cython typing-extensions
+{VENV}/bin/pip download --dest {INDEX} $libraries setuptools wheel cython==3.3.2 typing-extensions
 rm -rf /root/.cache /etc/xdg/pip ~{ADMIN}/.config
 printf '[global]\\nno-index = yes\\nfind-links = {INDEX}\\n' >/etc/pip.conf
 """

@@ -19,7 +19,8 @@ from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.check import CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision, access_line_waits_of, waits_of
-from raftcluster.mail.greylist.request import CheckRequest, Findings
+from raftcluster.mail.greylist.packing import Findings
+from raftcluster.mail.greylist.request import CheckRequest
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
 

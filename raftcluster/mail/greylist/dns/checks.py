@@ -17,7 +17,7 @@ from raftcluster.mail.greylist.envelope.idn import to_ascii_domain
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
-from raftcluster.mail.greylist.request import NO_FINDINGS, Findings
+from raftcluster.mail.greylist.packing import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.text import cut
 

@@ -18,10 +18,11 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import reasons
 from raftcluster.mail.greylist.inherited.records import read_inherited
 from raftcluster.mail.greylist.local.records import Own, living_client, living_record, living_related
-from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
+from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER
 from raftcluster.mail.greylist.machine.record import node_text
-from raftcluster.mail.greylist.machine.rules import DEFER, PASS, decide
+from raftcluster.mail.greylist.machine.rules import DEFER, PASS
 from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.machine.standing import standing_of
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
 from raftcluster.mail.greylist.records.wait_states import ENDED
 from raftcluster.mail.greylist.request import CheckRequest
@@ -65,8 +66,11 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> di
     _, known = living_client(tables, request.network, own.client, tombstones, now)
     related = living_related(tables, request, own.related, tombstones, now)
     is_allowed = known is not None and known.is_allowed(now, settings.auto_allow)
-    first, expires, passed, kind = standing_of(record, related, now, request.waits)
-    action, _, _, before, left, delayed = decide(first, expires, passed, now, request.waits, not request.sender)
+    standing = standing_of(record, related, now, request.waits)
+    first, expires, passed, kind = standing.first, standing.expires, standing.passed, standing.kind
+    standing.decide(not request.sender)
+    action = PASS if standing.passed else DEFER
+    left = standing.left
     if kind in (ATTEMPT, FORMER):  # The deciding record belongs to another triplet.
         record = next(
             each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed)
@@ -83,12 +87,12 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> di
     elif action == DEFER:
         rule = reasons.EARLY
         text = _text(rule).format(age=(now - first) // 1000, delay=delay)
-    elif before:
+    elif standing.before:
         rule = reasons.KNOWN
         text = _text(rule)
     else:
         rule = reasons.WAITED
-        text = _text(rule).format(age=delayed // 1000)
+        text = _text(rule).format(age=standing.delayed // 1000)
     if is_longer and action == DEFER:
         text += " (access_line_delay: the client's name is that of an access line)"
     if kind == ATTEMPT:

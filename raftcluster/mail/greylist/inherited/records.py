@@ -30,7 +30,8 @@ from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import PASS, pack_triplet
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
-from raftcluster.mail.greylist.request import CheckRequest, Findings
+from raftcluster.mail.greylist.packing import Findings
+from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.verdict import Verdict
 
 INHERITED: Final = Verdict(action=PASS, reason=reasons.INHERITED)

@@ -38,14 +38,15 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
 from raftcluster.mail.greylist.local.records import Applied, Correction, LocalAlias, LocalRecord, LocalTable, Own, Rows
 from raftcluster.mail.greylist.machine import check
-from raftcluster.mail.greylist.machine.aliases import ALIAS, CORRESPONDENT, SENDER, STORED, earned, standing_of
+from raftcluster.mail.greylist.machine.aliases import ALIAS, STORED
 from raftcluster.mail.greylist.machine.check import CheckOutcome
+from raftcluster.mail.greylist.machine.checks import earned
 from raftcluster.mail.greylist.machine.clients import CLIENTS_MAX, ClientRecord, client_key, count_pass, decode_client
 from raftcluster.mail.greylist.machine.machine import NAME
-from raftcluster.mail.greylist.machine.record import COUNT_MAX, NODE_BYTES, NODES_MAX, Record
+from raftcluster.mail.greylist.machine.record import NODE, NODE_BYTES, Record
 from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
-from raftcluster.mail.greylist.machine.rules import DEFER, decide
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.machine.standing import count_attempt, standing_of
 from raftcluster.mail.greylist.request import CheckRequest
 
 log = get_queued_logger("raftcluster.greylist")
@@ -383,32 +384,27 @@ class LocalDecisions(Background):
         now = group.applied.now
         current = request.current
         began, record = group.records[key] if key in group.records else group.applied.records[key]
-        first, expires, passed, kind = standing_of(record, group.applied.related[request], now, request.waits)
-        if kind == CORRESPONDENT:
+        standing = standing_of(record, group.applied.related[request], now, request.waits)
+        if standing.outcome(standing.passed) == check.ANSWER:
             return CheckOutcome(check.ANSWER, True, 0, 0, 0)
-        if kind and not passed:
-            began = min(began, first)  # Otherwise the merge would restart the wait.
-        action, first, expires, before, left, delayed = decide(
-            first, expires, passed, now, request.waits, not request.sender
-        )
-        deferred = action == DEFER
-        counters = {node: (d, p) for node, d, p in record.counters} if record else {}
-        deferrals, passes = counters.get(self._label, (0, 0))
-        counters[self._label] = min(deferrals + deferred, COUNT_MAX), min(passes + (not deferred), COUNT_MAX)
-        nodes = tuple((node, *counters[node]) for node in sorted(counters))[:NODES_MAX]
-        last = max(now, first)
-        if not deferred and not current.replicate:
+        if standing.kind and not standing.passed:
+            began = min(began, standing.first)  # Otherwise the merge would restart the wait.
+        standing.decide(not request.sender)
+        passed = standing.passed
+        counters = count_attempt(record.pack_counters() if record else b"", self._label, passed, False)
+        last = max(now, standing.first)
+        if passed and not current.replicate:
             began = now  # The record has been checked against all tombstones so far, and its wait is over.
+        nodes = tuple(NODE.iter_unpack(counters))
         group.records[key] = LocalRecord(
-            began, Record(first, last, max(expires, last), not deferred, nodes, request.triplet)
+            began, Record(standing.first, last, max(standing.expires, last), passed, nodes, request.triplet)
         )
-        for alias in earned(request.aliases, not deferred):
+        for alias in earned(request.aliases, passed):
             if self._aliases.has_room(alias, KEPT_MAX):
-                group.aliases[alias] = LocalAlias(expires, key)
-        if not deferred and not before and current.counts_clients:
+                group.aliases[alias] = LocalAlias(standing.expires, key)
+        if passed and not standing.before and current.counts_clients:
             self._count_client(request, group)
-        outcome = check.DEFERRED if deferred else check.KNOWN_SENDER if kind == SENDER else check.PASSED
-        return CheckOutcome(outcome, before, first, left, delayed)
+        return CheckOutcome(standing.outcome(passed), standing.before, standing.first, standing.left, standing.delayed)
 
     def _serve_client(self, request: CheckRequest, group: _Group) -> bool:
         """Return True if the client is auto-allowed. Its mail is counted locally only while `replicate` is off."""

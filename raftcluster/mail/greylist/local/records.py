@@ -15,7 +15,7 @@ from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist.machine.aliases import Related, read_related
+from raftcluster.mail.greylist.machine.checks import Related, read_related
 from raftcluster.mail.greylist.machine.clients import ClientRecord, client_key, read_client
 from raftcluster.mail.greylist.machine.clients import join as join_clients
 from raftcluster.mail.greylist.machine.machine import read_record, read_settings

@@ -1,6 +1,6 @@
 """Encoding of a check on its way to the state machine and back.
 
-    Mail  ->  CheckRequest.command  ->  GreylistMachine.apply  ->  CheckOutcome  ->  Verdict
+    Mail  ->  CheckPacker.command  ->  GreylistMachine.apply  ->  CheckOutcome  ->  Verdict
 
 A command has these fields, in order:
 
@@ -147,6 +147,11 @@ def command(
     """
     flags = null_sender * NULL_SENDER | hashed * HASHED | client * CLIENT
     return HEAD.pack(revision, key, node, flags) + rest
+
+
+def aliases_in(command: bytes) -> bytes:
+    """Return the packed aliases of a well-formed command."""
+    return command[-1 - command[-1] : -1] if command[FLAGS_AT] & ALIASED else b""
 
 
 class CheckOutcome(NamedTuple):

@@ -7,7 +7,7 @@
 Every key is in the index exactly once. Index rows are written once per log entry and due minute, because a random write
 per record would cost as much as the record itself. Renewing a record does not touch the index: when its key falls due,
 the record is either deleted or rescheduled for its new expiry time. An expired record therefore lingers for a while,
-and `rules.decide` ignores it. Once its feature is enabled, `pace` determines how many keys each log entry processes.
+and checks ignore it. Once its feature is enabled, `pace` determines how many keys each log entry processes.
 """
 
 from __future__ import annotations

@@ -15,6 +15,7 @@ A row is packed by hand because every node reads and writes one per check, and m
 
 from __future__ import annotations
 
+from itertools import starmap
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -46,15 +47,10 @@ class Record(NamedTuple):
 
     def pack(self) -> bytes:
         first, last, expires, passed, counters, triplet = self
-        row = HEAD.pack(first, last, expires, passed, len(counters))
-        for counter in counters:
-            row += NODE.pack(*counter)
-        return row + triplet
+        return HEAD.pack(first, last, expires, passed, len(counters)) + self.pack_counters() + triplet
 
-    def without_deferral(self, node: bytes) -> Record:
-        """Return the record with one fewer deferral counted for `node`, if it has any."""
-        counters = tuple((each, max(0, deferred - (each == node)), passed) for each, deferred, passed in self.counters)
-        return self._replace(counters=counters)
+    def pack_counters(self) -> bytes:
+        return b"".join(starmap(NODE.pack, self.counters))
 
     @classmethod
     def unpack(cls, row: bytes) -> Record:

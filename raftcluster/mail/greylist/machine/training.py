@@ -13,6 +13,7 @@ from typing import Final, TypeVar, cast
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine.record import HEAD, RECORDS
 from raftcluster.mail.greylist.machine.settings import DAY, SettingsRevision
+from raftcluster.mail.greylist.machine.standing import expiry_in_training
 
 TRAINING_WINDOW_MS: Final = 8 * DAY * 1000
 """Length to which training extends the retry window, unless `life` is shorter.
@@ -23,11 +24,15 @@ It is a week plus one day, so that weekly mail is learned.
 T = TypeVar("T", bound=ReadTables)
 
 
+def training_window(current: SettingsRevision) -> int:
+    """Return the length of the extended window, or 0 outside training."""
+    return min(TRAINING_WINDOW_MS, current.waits.life) if current.settings.training else 0
+
+
 def with_training_window(tables: T, time: int, current: SettingsRevision) -> T:
-    """Return the tables as checks and expiry see them at `time`. They differ only during training."""
-    if not current.settings.training:
-        return tables
-    return cast(T, _TrainingTables(cast(Tables, tables), time, min(TRAINING_WINDOW_MS, current.waits.life)))
+    """Return the tables as expiry and `explain` see them at `time`. They differ only during training."""
+    window = training_window(current)
+    return cast(T, _TrainingTables(cast(Tables, tables), time, window)) if window else tables
 
 
 class _TrainingTables:
@@ -43,10 +48,8 @@ class _TrainingTables:
         if table != RECORDS or row is None:
             return row
         first, last, expires, passed, nodes = HEAD.unpack_from(row)
-        is_forgotten = first == expires
-        if passed or is_forgotten or not expires <= self._time < first + self._window:
-            return row
-        return HEAD.pack(first, last, first + self._window, passed, nodes) + row[HEAD.size :]
+        expires = expiry_in_training(first, expires, passed, self._time, self._window)
+        return HEAD.pack(first, last, expires, passed, nodes) + row[HEAD.size :]
 
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000

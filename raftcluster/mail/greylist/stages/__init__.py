@@ -25,6 +25,7 @@ single check reaches `Collector.submit` from `Greylist.check` or from `Greylist.
 
 The stages have these helpers:
 
+* `sieve` spares stage 1 the rules for most mail.
 * `allowed_clients` tells stage 2 which client networks have earned a pass without a delay.
 * `intake` is the interface through which the policy server and the health probes use stages 1 to 4.
 * `first_data` holds checks while the node has not received the cluster's settings and lists.
@@ -40,10 +41,7 @@ Terms used in these files:
 * A *pool* is a domain whose hosts count as one client, so that any of them may retry a mail.
 * An *alias* is an additional key by which a command finds a record, such as the key of its pool. Commands have no
   aliases until all members support them, as reported by `has_aliases`.
-* *Findings* are what the node has found out about a mail, and puts into its command. See `request.Findings`.
+* *Findings* are what the node has found out about a mail, and puts into its command. See `packing.Findings`.
 * The *tick thread* runs Raft and applies the commands. It must never block.
 * A `deadline` is a duration in seconds, and an `end` is the `time.monotonic()` value at which it expires.
-
-A `.pxi` file has the loop of its stage in Cython. That loop is only an optimization: it leaves every mail that it does
-not understand to the Python code. You need not read it to know what happens to a mail.
 """

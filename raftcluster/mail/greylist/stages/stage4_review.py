@@ -41,8 +41,9 @@ from raftcluster.mail.greylist.dns.rules import is_exempt, may_be_correspondent,
 from raftcluster.mail.greylist.dns.service import OnFacts
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.packing import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.reasons import CORRESPONDENT, EARLY, NEW, SPF
-from raftcluster.mail.greylist.request import NO_FINDINGS, Findings, next_request_id
+from raftcluster.mail.greylist.request import next_request_id
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import MailBatch, Outcome, Outdated
 from raftcluster.mail.greylist.stages.overdue import seconds_until

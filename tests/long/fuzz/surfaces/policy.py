@@ -11,7 +11,6 @@ from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.policy import protocol
 from raftcluster.mail.policy.protocol import (
-    GRAMMAR,
     REQUEST_BYTES,
     Attributes,
     Parser,
@@ -51,10 +50,10 @@ def run(data: bytes) -> None:
     whole, problem = _parse([body])
     cut, problem_cut = _parse([body[at : at + step] for at in range(0, len(body), step)])
     assert (whole, problem) == (cut, problem_cut)
-    if (request := parse_requests([body], GRAMMAR)[0]) is not None:
+    if (request := parse_requests([body])[0]) is not None:
         [only] = whole
         assert not problem
-        assert request == (to_mail(only) or {name: only[name] for name in GRAMMAR.names if name in only})
+        assert request == (to_mail(only) or only)
     greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]))
     for attributes in whole:
         _answer(greylist, attributes)

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist import limits as greylist_limits
+from raftcluster.mail.greylist.machine.aliases import OWN
 from raftcluster.mail.greylist.machine.rules import (
     DEFER,
     KEY_BYTES,
     PASS,
     Triplet,
-    decide,
     key_of,
     network_of,
     normal_recipient,
@@ -21,6 +21,7 @@ from raftcluster.mail.greylist.machine.rules import (
     triplet_of,
 )
 from raftcluster.mail.greylist.machine.settings import Settings, waits_of
+from raftcluster.mail.greylist.machine.standing import Standing
 
 SENDERS = [
     ("user@example.org", b"user@example.org"),
@@ -210,6 +211,14 @@ DELAY, WINDOW, LIFE = WAITS
 FIRST = 1_000_000
 
 
+def decide(first, expires, passed, now, waits, null_sender):
+    """Return the action for a mail with this record, and its `first`, `expires`, `before`, `left` and `delayed`."""
+    mail = Standing(now, waits)
+    mail.consider(OWN, first, expires, passed)
+    mail.decide(null_sender)
+    return PASS if mail.passed else DEFER, mail.first, mail.expires, mail.before, mail.left, mail.delayed
+
+
 @pytest.mark.parametrize(
     ("after", "action", "left", "delayed", "first"),
     [
@@ -256,3 +265,9 @@ def test_missing_record_is_treated_as_expired() -> None:
 def test_shorter_lifetime_setting_does_not_shorten_existing_records() -> None:
     short = waits_of(Settings(life=49 * 3600))
     assert decide(FIRST, FIRST + LIFE, True, FIRST + DELAY, short, False)[2] == FIRST + LIFE
+
+
+@pytest.mark.parametrize("now", [-1, 2**62, 2**63, 2**64])
+def test_time_that_could_overflow_is_refused(now: int) -> None:
+    with pytest.raises(OverflowError, match="out of range"):
+        Standing(now, WAITS)

@@ -1,17 +1,13 @@
-"""The policy server's components in the extension against their Python versions, and those against the `Parser`."""
+"""A request that arrives in one read is parsed as the `Parser` would parse it."""
 
-import socket
 from collections import Counter
-from contextlib import ExitStack, suppress
 from random import Random
 
 import pytest
 
-from raftcluster import native
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.policy import protocol
-from raftcluster.mail.policy.batch_io import receive_from_each, send_to_each
-from raftcluster.mail.policy.protocol import GRAMMAR, Parser, parse_requests, to_mail
+from raftcluster.mail.policy.protocol import Parser, parse_requests, to_mail
 from tests.support.helpers import SEED
 
 REQUEST = {
@@ -52,13 +48,12 @@ def request(chance):
 
 
 @pytest.mark.slow
-def test_c_and_python_parse_policy_requests_identically():
+def test_whole_requests_are_parsed_as_by_the_incremental_parser():
     print("seed", SEED)
     chance, kinds = Random(SEED), Counter()
     for _ in range(500):
         received = [request(chance) if chance.random() < 0.98 else OSError() for _ in range(chance.randrange(24))]
-        requests = parse_requests(received, GRAMMAR)
-        assert ascii(requests) == ascii(native.PLAIN["parse_requests"](received, GRAMMAR))
+        requests = parse_requests(received)
         kinds.update(map(type, requests))
         for data, found in zip(received, requests, strict=True):
             if found is not None:
@@ -67,30 +62,5 @@ def test_c_and_python_parse_policy_requests_identically():
                 attributes = parser.next()
                 assert parser.next() is None
                 assert not parser.is_unfinished
-                assert found == (to_mail(attributes) or {k: v for k, v in attributes.items() if k in GRAMMAR.names})
+                assert found == (to_mail(attributes) or attributes)
     assert min(kinds[Mail], kinds[dict], kinds[type(None)]) > 500
-
-
-def exchange(send, receive, states, messages):
-    """Send and receive on sockets in these states."""
-    with ExitStack() as stack:
-        pairs = [[stack.enter_context(each) for each in socket.socketpair()] for _ in states]
-        for (near, far), state in zip(pairs, states, strict=True):
-            near.setblocking(False)
-            far.setblocking(False)
-            near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
-            with suppress(BlockingIOError):
-                while state == "full":
-                    near.send(bytes(4_096))
-            if state in ("closed", "left"):
-                (near if state == "closed" else far).close()
-        return ascii((send([near for near, _ in pairs], messages), receive([far for _, far in pairs], 2_048)))
-
-
-def test_c_and_python_socket_calls_give_equal_results_and_errors():
-    print("seed", SEED)
-    chance, plain = Random(SEED), (native.PLAIN["send_to_each"], native.PLAIN["receive_from_each"])
-    for _ in range(300):
-        states = chance.choices(["open", "open", "full", "closed", "left"], k=chance.randrange(5))
-        messages = [chance.randbytes(chance.choice([0, 1, 9, 2_048, 20_000])) for _ in states]
-        assert exchange(send_to_each, receive_from_each, states, messages) == exchange(*plain, states, messages)

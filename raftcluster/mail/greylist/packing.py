@@ -1,0 +1,235 @@
+"""Builds the state machine command for a mail: its triplet, and the aliases that lead to related triplets."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from raftcluster.mail.greylist.dns.nameservers import packed_address
+from raftcluster.mail.greylist.envelope.addresses import (
+    RecipientForms,
+    plain_sender,
+    recipient_forms,
+    service_of,
+    simple_sender,
+)
+from raftcluster.mail.greylist.envelope.client_names import depends_on_address, must_wait_longer, pool_of
+from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, VOUCHED
+from raftcluster.mail.greylist.machine.check import (
+    ACCESS_LINE,
+    ALIASED,
+    CLIENT,
+    HASHED,
+    HEAD,
+    NULL_SENDER,
+    REPEATED,
+    Mail,
+)
+from raftcluster.mail.greylist.machine.clients import client_key
+from raftcluster.mail.greylist.machine.rules import (
+    ANY_NETWORK,
+    key_of,
+    network_of,
+    network_of_packed,
+    normal_sender,
+    pack_triplet,
+)
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.memo import Memo
+
+SPF_POOL: Final = b"spf:"
+"""Prefix of an SPF pool in an alias, which distinguishes it from a pool derived from a host name."""
+
+Allow = Callable[[bytes], bool]
+"""Reports whether a client network is believed to be auto-allowed."""
+_Host = tuple[bytes, bool]
+"""The pool of a client's name, and whether that name has to wait for `access_line_delay`."""
+
+_NO_HOST: Final[_Host] = (b"", False)
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_NUMBERED: Final = re.compile(rb"(?![^.]*--)(?:[^.0]*+0++){3}")
+
+
+class Findings(NamedTuple):
+    """What this node has learned about a mail beyond its envelope."""
+
+    pool: str = ""
+    """The domain whose SPF record lists the client. Any host of that domain may retry the mail."""
+    must_wait: bool = False
+    """Whether the triplet has to wait even if its client is auto-allowed or its sender is known."""
+    request_id: bytes | None = None
+    """The request id for a resubmitted check, if any. It replaces the id derived from the mail."""
+    is_repetition: bool = False
+    """Whether the mail already had a verdict, and is being rechecked because DNS has answered."""
+    is_vouched: bool = False
+    """Whether SPF exempts the rechecked mail, so that its triplet passes."""
+    is_authentic: bool = False
+    """Whether the rechecked mail passed SPF, and may therefore match a correspondent despite a suspicious name."""
+    is_spf_open: bool = False
+    """Whether DNS must be queried if the mail is deferred."""
+
+
+NO_FINDINGS: Final = Findings()
+
+
+class CheckPacker:
+    """Packs the checks of one node under one revision of the settings. May be used from any thread.
+
+    Its methods raise `Rejected` if a recipient is empty or a client is not an IP address.
+    """
+
+    def __init__(self, node_id: str, node: bytes, current: SettingsRevision) -> None:
+        """Create a packer. `node` is the label that represents `node_id` in records."""
+        settings = current.settings
+        self.current = current
+        self._node_id = node_id.encode()
+        self._node = node
+        self._settings = settings
+
+    def pack(
+        self, mails: Sequence[Mail], findings: Sequence[Findings], allow: Allow | None
+    ) -> tuple[list[bytes], list[bytes | None]]:
+        """Return the command and the request id of each mail, in two lists.
+
+        If a mail has an SMTP instance, its request id is derived from the node, the instance and the recipient, so that
+        checking the same mail twice is the same operation.
+        """
+        commands = []
+        request_ids = []
+        for mail, found in zip(mails, findings, strict=True):
+            commands.append(self.command(mail, found, allow))
+            request_ids.append(found.request_id or (self.first_request_id(mail) if mail.instance else None))
+        return commands, request_ids
+
+    def first_request_id(self, mail: Mail) -> bytes | None:
+        """Return the request id of a mail's first submission, or None if the mail has no SMTP instance."""
+        if not mail.instance:
+            return None
+        given = mail.recipient
+        recipient = _RECIPIENTS[given if isinstance(given, str) else b"" + given].normal
+        return derive_id(self._node_id, mail.instance.encode("utf-8", "surrogatepass"), recipient)
+
+    def networks(self, client: str) -> list[bytes]:
+        """Return the distinct networks of a client under the current and the former prefix lengths."""
+        widths = ((self._settings.network4, self._settings.network6), *self.current.former_widths)
+        return list(dict.fromkeys([_network(client, four, six) for four, six in widths]))
+
+    def network(self, client: str, allow: Allow | None) -> tuple[bytes, bool]:
+        """Return the network for a client's triplets, and whether it is believed to be allowed.
+
+        That is the first of the `networks` that is allowed, or else the one under the current prefix length.
+        """
+        network = _network(client, self._settings.network4, self._settings.network6)
+        if allow is not None and self.current.auto_allow:
+            for each in self.networks(client) if self.current.former_widths else (network,):
+                if allow(each):
+                    return each, True
+        return network, False
+
+    def command(self, mail: Mail, findings: Findings, allow: Allow | None) -> bytes:
+        """Return the command for a mail. `check` describes its encoding.
+
+        For `ATTEMPT` and `SENDER` aliases, the hashed data includes the kind and line feeds, which no address contains,
+        so that they cannot accidentally equal a triplet's key. Aliases of the other kinds are the keys of records.
+        """
+        client, name, given, to, _, _, _, _, _ = mail
+        spf_pool, must_wait, _, is_repetition, is_vouched, is_authentic, _ = findings
+        current = self.current
+        settings = self._settings
+        # A bytearray is unhashable.
+        recipient, in_ascii, domain, mailbox, has_spellings = _RECIPIENTS[to if isinstance(to, str) else b"" + to]
+        simple = simple_sender(given)
+        sender = simple or normal_sender(given)
+        network, is_allowed = self.network(client, None if must_wait else allow)
+        flags = (0 if sender else NULL_SENDER) | (CLIENT if is_allowed else 0)
+        rest = pack_triplet(network, sender, recipient)
+        key = key_of(rest)
+        if settings.privacy:
+            flags |= HASHED
+            rest = client_key(network)
+        if not current.has_aliases:
+            return HEAD.pack(current.revision, key, self._node, flags) + rest
+
+        aliases = b""
+        if current.former_widths:
+            for each in self.networks(client):
+                if each != network:
+                    aliases += FORMER + key_of(pack_triplet(each, sender, recipient))
+        pool, is_access_line = (_HOSTS[name] or _host(name, client)) if name else _NO_HOST
+        # Bots have the name `unknown`, or a generic name. A missing name only means that the caller does not know it.
+        may_pass = sender and not must_wait and (pool or spf_pool or not name)
+        plain = service = sender
+        if not simple:
+            plain = plain_sender(given, sender)
+            service = service_of(plain) if may_pass else plain
+            has_spellings = has_spellings or plain != sender or plain.count(b"xn--") > 0
+        if settings.known_senders == "domain":
+            service = service.rpartition(b"@")[2]
+        clients = [pool if pool and settings.pools else network]
+        if spf_pool:
+            if settings.pools:
+                clients.append(SPF_POOL + spf_pool.encode("utf-8", "replace"))
+            if is_vouched:
+                aliases += VOUCHED + key
+        for each in clients:
+            if has_spellings or each is not network:
+                aliases += ATTEMPT + key_of(b"\n".join((ATTEMPT, each, plain, in_ascii)))
+            if may_pass and settings.known_senders != "none":
+                aliases += SENDER + key_of(b"\n".join((SENDER, each, service, domain)))
+        if (may_pass or is_authentic) and settings.correspondents:
+            aliases += CORRESPONDENT + key_of(pack_triplet(ANY_NETWORK, plain, mailbox))
+        if aliases or is_access_line:
+            flags |= ALIASED | (ACCESS_LINE if is_access_line else 0)
+            if is_repetition and (spf_pool or is_authentic):
+                flags |= REPEATED
+            rest += aliases + len(aliases).to_bytes()
+        return HEAD.pack(current.revision, key, self._node, flags) + rest
+
+
+def derive_id(*parts: bytes) -> bytes:
+    """Return the request id that stands for these parts."""
+    packed = b""
+    for part in parts:
+        packed += len(part).to_bytes(4) + part
+    return key_of(packed)
+
+
+def _network(client: str, prefix4: int, prefix6: int) -> bytes:
+    try:
+        return network_of_packed(packed_address(client), prefix4, prefix6)
+    except (OSError, ValueError):  # The address has a zone, or is invalid.
+        return network_of(client, prefix4, prefix6)
+
+
+def _host(name: str, client: str) -> _Host:
+    pool = pool_of(name, client)
+    return pool.encode(), not pool and must_wait_longer(name)
+
+
+def _host_by_shape(shape: bytes) -> _Host | None:
+    """Return what all names of this shape say about their clients, or None if they may differ."""
+    name = shape.decode()
+    if not _NUMBERED.match(shape) or depends_on_address(name):
+        return None
+    pool, is_access_line = _host(name, "")
+    return None if pool else (pool, is_access_line)  # A pool may have the digits.
+
+
+def _host_by_name(name: str) -> _Host | None:
+    """Return what a name says about its client, or None if that depends on the client's address.
+
+    A provider generates countless names such as `host-1-2-3.example.net`, but they have few *shapes*, which have 0
+    for each digit of the first label. `client_names` treats all digits alike, except in public suffixes. The only
+    ones of those that begin with three numbers are in Punycode, so a label with two hyphens in a row has no shape.
+    """
+    if name.isascii():
+        label, dot, rest = name.encode().partition(b".")
+        if host := _SHAPES[label.translate(_DIGITS_TO_ZERO) + dot + rest]:
+            return host
+    return None if depends_on_address(name) else _host(name, "")
+
+
+_RECIPIENTS: Final = Memo[str | bytes, RecipientForms](recipient_forms)
+_HOSTS: Final = Memo(_host_by_name)
+_SHAPES: Final = Memo(_host_by_shape)
