@@ -30,7 +30,7 @@ from raftcluster.mail.quarantine import machine
 from raftcluster.mail.quarantine.copies.copies import STREAM, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, QuarantineMachine
 from raftcluster.mail.quarantine.proposals import propose
-from raftcluster.mail.quarantine.search.reading import is_kept_by_node
+from raftcluster.mail.quarantine.reasons import is_kept_by_node
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.division import Divisible
