@@ -121,6 +121,7 @@ class ServiceProcess(Stoppable):
                 subject="app",
                 remedy='start it under `if __name__ == "__main__":`, or move the classes to a module of their own',
             )
+        self._renew_queue()
         worker = Worker(self._workers)  # Like the child, it takes a relative path from the present working directory.
         child = NodeProcess(self._path, self._supervisor)
         try:

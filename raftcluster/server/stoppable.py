@@ -21,11 +21,16 @@ class Stoppable(ABC):
     """Lets a program wait until it is told to stop, or until its node has ended."""
 
     def __init__(self) -> None:
-        # gevent replaces this class, perhaps after this module was imported. The original would block all greenlets.
         self._stop: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._was_stopped = False
         # The tasks in `await_stop`. `stop` removes those that it wakes.
         self._awaiting: set[TaskWake] = set()
+
+    def _renew_queue(self) -> None:
+        """Use the queue class of this moment. gevent may have replaced it, and the original blocks all greenlets."""
+        self._stop = queue.SimpleQueue()
+        if self._was_stopped:
+            self._stop.put(True)
 
     @abstractmethod
     def _has_ended(self) -> bool:

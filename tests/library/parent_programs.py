@@ -93,7 +93,10 @@ def under_gevent(service: raftcluster.ServiceProcess) -> None:
 
 
 def waiting_in_greenlet(service: raftcluster.ServiceProcess) -> None:
-    """Wait as the master of gunicorn does, with gevent's patch applied after the library was imported."""
+    """Wait as the master of gunicorn does, with gevent's patch applied after the service was created."""
+    from gevent import monkey
+
+    monkey.patch_all()
     has_returned = threading.Event()
     with service:
         threading.Thread(target=lambda: service.wait() and has_returned.set(), daemon=True).start()
@@ -148,7 +151,7 @@ def waiting_for_roster(service: raftcluster.ServiceProcess) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] in ("under_gevent", "waiting_in_greenlet"):
+    if sys.argv[1] == "under_gevent":
         from gevent import monkey
 
         monkey.patch_all()
