@@ -13,8 +13,8 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.app import app_option, how_to_start, load_app
-from raftcluster.cli.cluster import node_options, realm_option
+from raftcluster.cli.app import app_option, load_app
+from raftcluster.cli.cluster import joined_lines, keep_data_option, node_options, realm_option
 from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
 from raftcluster.cli.members import observer_option
 from raftcluster.errors import InProgress, NotRunning, Rejected, TryAgain, Unavailable
@@ -140,15 +140,18 @@ def verify() -> None:
 @app_option
 @node_options
 @click.option("--no-mail", is_flag=True, help="Required if the cluster was created with `init --no-mail`.")
+@keep_data_option
 @realm_option
-def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, realm: str | None) -> None:
+def request(
+    file: Path, app: str | None, new: dict[str, Any], no_mail: bool, keep_data: bool, realm: str | None
+) -> None:
     """Join by files, step 1: write this new host's request to FILE.
 
     Use these steps if the new host cannot reach a member yet. This step also creates the host's private key, which
     stays on the host. Copy FILE to a member, and run `certs export` there.
     """
     made = raftcluster.request_certificate(
-        data_directory(), file, mail=not no_mail, realm=realm, **load_app(app), **new
+        data_directory(), file, mail=not no_mail, keep_data=keep_data, realm=realm, **load_app(app), **new
     )
     output.result(
         {"node_id": made.node_id, "name": made.name, "file": str(file)},
@@ -181,15 +184,20 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
 
 @certs.command("import")
 @folder_argument
-def import_(folder: Path) -> None:
-    """Join by files, step 3: on the new host, import DIR. The output explains how to start the node."""
+@app_option
+def import_(folder: Path, app: str | None) -> None:
+    """Join by files, step 3: on the new host, import DIR. The output explains how to start the node.
+
+    If the request was made with --keep-data, stop the node first.
+    """
     from raftcluster.membership.joining.root_hashes import imported_root_hash  # Slow: imports cryptography.
 
-    joined = raftcluster.import_bundle(data_directory(), folder)
+    program = load_app(app, "machines", "extensions", "features")
+    joined = raftcluster.import_bundle(data_directory(), folder, progress=progress, **program)
     root_hash = imported_root_hash(data_directory(), joined.generation)
     lines = [
         f"SHA-256 of the cluster's root certificate: {root_hash}",
         "start the node only if `certs export` printed the same",
-        f"joined {joined.cluster}; {how_to_start(None)}",
+        *joined_lines(joined, app),
     ]
     output.result({**asdict(joined), "root_hash": root_hash}, "\n".join(lines))

@@ -395,6 +395,13 @@ class RecordedFiles(ABC):
         """
         return 0
 
+    def stored_copies(self, directory: Path, name: str) -> Iterator[BinaryIO]:
+        """Like `copies`, but from a stopped node, for the backup that `join` makes with `keep_data`.
+
+        `directory` is the node's data directory. The extension is not open. By default, that backup lacks the files.
+        """
+        return iter(())
+
     def count_only_on(self, node_id: str) -> int:
         """Return the number of recorded files that the member `node_id` has and no other responding member has.
 

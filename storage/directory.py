@@ -15,6 +15,7 @@
     events.log     see docs/reference/events.md
     web/           the web server's certificate and secret; see docs/cluster/monitoring.md
     former/        data that was set aside; see `raftcluster.lifecycle.rejoin`
+    merge/         data that the host has brought along; see `raftcluster.storage.unmerged`
     alarms.json    the announced alarms; see `raftcluster.node.alarms.ledger`
     failure.json   why the node last failed; see `raftcluster.lifecycle.last_failure`
     control.sock   the control socket
@@ -74,10 +75,12 @@ TEARDOWN_MARKER: Final = "DESTROYED"
 """Name of the file that exists from the start of a node's teardown to its end."""
 LEAVE: Final = "leave.json"
 """Name of the file that exists while a node turns into a cluster of one. See `raftcluster.lifecycle.leaving`."""
+MERGE: Final = "merge"
+"""Name of the folder for data that the host has brought along, until it is merged. See `unmerged`."""
 
 _SMALL_FILE_BYTES: Final = 64 * MIB
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
-CORE_FOLDERS: Final = (*_FOLDERS, DESTROYED, "former", "web")
+CORE_FOLDERS: Final = (*_FOLDERS, DESTROYED, "former", MERGE, "web")
 """All folders that a node may have, apart from those of its extensions and of an unfinished rejoin."""
 _LEFTOVER_NAMES: Final = {
     *_FOLDERS,
@@ -224,6 +227,10 @@ class DataDirectory:
         if added := set(names) - recorded:
             self.write(EXTENSION_FOLDERS, json.dumps({"folders": sorted(recorded | added)}).encode())
 
+    def recorded_folders(self) -> set[str]:
+        """Return the recorded names of the extensions' folders."""
+        return _recorded_folders(self.path)
+
     def close(self) -> None:
         """Unlock the directory. Idempotent."""
         if self._lock is not None:
@@ -262,7 +269,7 @@ class DataDirectory:
         """
         target = self.path / name
         with refusals(target):
-            self._make_folder(target.parent)
+            self.make_folder(target.parent)
             replace_file(target, data, has_failpoints=True)
 
     def remove(self, name: str) -> None:
@@ -306,9 +313,10 @@ class DataDirectory:
         with self._updating:
             self.write_node({**self.read_node(), **fields})
 
-    def _make_folder(self, folder: Path) -> None:
+    def make_folder(self, folder: Path) -> None:
+        """Create a folder and its parents durably, if they are missing. Raises `OSError`."""
         if not is_dir(folder):
-            self._make_folder(folder.parent)
+            self.make_folder(folder.parent)
             folder.mkdir(mode=0o700, exist_ok=True)
             sync_directory(folder.parent)
 

@@ -46,6 +46,7 @@ def _with_mail(operation: Callable[Concatenate[LoadMail, P], T]) -> Callable[P, 
 
 join = _with_mail(bootstrap.join)
 request_certificate = _with_mail(bootstrap.request_certificate)
+import_bundle = _with_mail(bootstrap.import_bundle)
 rejoin = _with_mail(rejoining.rejoin)
 restore = _with_mail(restoring.restore)
 preview = _with_mail(recovery.preview)

@@ -52,6 +52,7 @@ NAMES: Final = {
     "mint.answered": "it has answered, and still holds the key",
     "mint.after": "the certificates are issued, and not proposed",
     "rejoin.move": "a part of the old data is aside, or of the new data in its place (the count says which)",
+    "merge.part": "a part of the data that the host has brought is committed, and its file is not deleted",
     # destruction of the cluster
     "destroy.record.before": "the destruction is decided, and its event not recorded",
     "destroy.record.after": "the event is recorded, and the peers do not know",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
+from raftcluster.lifecycle import keeping_data
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
@@ -140,6 +142,7 @@ def join(
     realm: str | None = None,
     firewall: bool = True,
     arbiter: bool = False,
+    keep_data: bool = False,
     reason: str = "",
     progress: Callable[[str], None] = lambda text: None,
 ) -> Joined:
@@ -151,7 +154,8 @@ def join(
     the members, and raises `Rejected` (code `removed`) if one of them says that the node has been removed since.
 
     Args:
-        path: The data directory. It must be empty or missing, or left over from an interrupted call.
+        path: The data directory. It must be empty or missing, or left over from an interrupted call, unless
+            `keep_data` is set.
         address: The address of a running member, as `(host, port)` or `"host:port"`.
         token: The token returned by `node.members.invite` on a member.
         node: The name of the new node, which must match the invitation.
@@ -160,13 +164,15 @@ def join(
         machines, extensions, features: The values that the application will pass to `Node.open`. The cluster admits the
             node only if they are compatible with those of its members.
         arbiter: If true, the node is an arbiter. It votes and stores everything, but hands leadership to other members.
+        keep_data: If true, `path` may have a stopped cluster of one. Its greylist records and its held mail are merged
+            into the cluster when the node starts. Its settings, lists and objects remain only in a backup.
         reason: Why the node joins, in at most 253 bytes. It is recorded in the audit trail.
         progress: Called with the text of each warning. The addresses are tested in both directions, with a warning for
             each one that is replaced or does not answer.
 
     Returns:
         A `Joined` with the new member's `node_id`, the name of the `cluster`, the `cluster_id`, the certificate
-        `generation` and the names of the `members`.
+        `generation`, the names of the `members` and, with `keep_data`, the path of the `backup`.
 
     Raises:
         Rejected: An argument is invalid, or the cluster does not admit the node. For example, the token has expired or
@@ -175,15 +181,17 @@ def join(
         OutcomeUnknown: The cluster may have admitted the node, but its answer was lost. Repeat the call to finish.
         LinkRefused: The member refused the connection.
         StorageRefusal, MissingPrivilege, Refusal: The directory or the firewall cannot be used, as for `init`.
+            With `keep_data`, that includes a cluster of several members, another product and a full disk.
     """
     offer = make_offer(load_mail, machines, extensions, features)
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
-    return joining.join(
-        path,
-        to_address(address, "address"),
-        Token.parse(str(token)),
+    invitation = Token.parse(str(token))
+    ask = partial(
+        joining.join,
+        address=to_address(address, "address"),
+        token=invitation,
         name=node,
         listen=listen,
         advertise=advertise,
@@ -195,6 +203,10 @@ def join(
         reason=reason,
         progress=progress,
     )
+    if not keep_data or not keeping_data.has_former_node(Path(path), invitation.id):
+        return ask(path)
+    program = keeping_data.Program(load_mail, machines, extensions, features, progress)
+    return keeping_data.join(Path(path), program, product, invitation.id, lambda new, check: ask(new, check=check))
 
 
 @as_reader()
@@ -253,6 +265,7 @@ def request_certificate(
     extensions: GivenExtensions = (),
     features: Sequence[str] = (),
     mail: bool = True,
+    keep_data: bool = False,
     realm: str | None = None,
     firewall: bool = True,
     progress: Callable[[str], None] = lambda text: None,
@@ -270,6 +283,7 @@ def request_certificate(
         app: The application as "MODULE:NAME", as for `Node.open`.
         machines, extensions, features: As for `join`.
         mail: Pass False if the cluster was created without mail, since this host cannot ask the cluster.
+        keep_data: As for `join`. The cluster of one may keep running until `import_bundle`, which saves its data.
 
     Returns:
         The request that was written.
@@ -282,6 +296,8 @@ def request_certificate(
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
+    if keep_data and keeping_data.has_former_node(Path(path)):
+        path = keeping_data.requesting_directory(Path(path), product, mail=mail)
     return joining.write_request(
         path,
         file,
@@ -295,6 +311,38 @@ def request_certificate(
         realm=_realm(realm),
         firewall=firewall_record(listen, firewall, progress),
     )
+
+
+@expands_app
+def import_bundle(
+    load_mail: LoadMail,
+    path: str | os.PathLike[str],
+    folder: str | os.PathLike[str],
+    *,
+    app: str | None = None,
+    machines: Sequence[StateMachine | Migration] = (),
+    extensions: GivenExtensions = (),
+    features: Sequence[str] = (),
+    progress: Callable[[str], None] = lambda text: None,
+) -> Joined:
+    """Complete a join started by `request_certificate`, using the bundle that a member created for the request.
+
+    If the request was made with `keep_data`, stop the node first. If the call is interrupted, call it again.
+
+    Args:
+        path: The data directory in which the request was made.
+        folder: The folder with the files written by `write_bundle`.
+        app, machines, extensions, features, progress: As for `join`. Only a request with `keep_data` needs them.
+
+    Returns:
+        The new member's id and its cluster, as returned by `join`.
+
+    Raises:
+        Rejected: The bundle is for a different request, or its certificate chain is inconsistent.
+        StorageRefusal: The folder contains no bundle, or no request was made in `path`.
+    """
+    program = keeping_data.Program(load_mail, machines, extensions, features, progress)
+    return keeping_data.import_bundle(Path(path), folder, program) or joining.import_bundle(path, folder)
 
 
 @as_reader("**/*")

@@ -6,6 +6,8 @@
     2 decide    `rejoin.json` is written. While it exists, no node starts in the directory.
     3 exchange  The old data moves to `former/OLD-ID`, the new data takes its place, and `rejoin.json` is removed.
 
+Steps 2 and 3 are in `exchange`.
+
 The new member starts from a snapshot that is newer than its admission, even if the leader still has its whole log. It
 therefore never re-runs the command that may have made it diverge (see `node.replication`).
 
@@ -17,15 +19,13 @@ Applications never pass the `load_mail` parameter, because `raftcluster.assembly
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import (
@@ -35,16 +35,14 @@ from raftcluster.errors import (
     Rejected,
     StorageFailed,
     StorageFull,
-    StorageRefusal,
     Unavailable,
 )
-from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
 from raftcluster.internal.error_classes import REFUSALS, try_again
 from raftcluster.internal.reporting.steps import Step
-from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, as_owner, hand_over
-from raftcluster.internal.system.file_status import exists, is_symlink
+from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.file_status import exists
+from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.bootstrap import make_offer
@@ -63,30 +61,15 @@ from raftcluster.membership.temporary import classified
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import (
-    BEFORE,
-    EVENTS,
-    EXTENSION_FOLDERS,
-    VERSION,
     DataDirectory,
-    check_node,
     has_run,
-    node_names,
     read_file,
     read_object,
-    sync_directory,
 )
 from raftcluster.storage.former_records import FORMER, save_records
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
-
-_HOST_ENTRIES: Final = frozenset(
-    ["VERSION", "LOCK", BEFORE, EXTENSION_FOLDERS, FORMER, RAN_AS_ROOT, REJOIN, "local", "web"]
-)
-"""Entries of the data directory that a rejoin leaves in place, because they belong to the host and not to the member.
-
-The event log, the archive, the extensions' folders and an operator's files also stay.
-"""
 
 _FORMER_ID: Final = "former_id"
 """Field of node.json with the id of the member that `rejoin` replaced."""
@@ -173,7 +156,9 @@ def rejoin(
     invitation = None if token is None else Token.parse(str(token))
     with DataDirectory.open(path) as directory:
         decision = read_object(directory.path / REJOIN)
-        old = _old_node(directory, decision)
+        if decision is not None and decision.get(exchange.KEEPS_DATA):
+            check_finished(directory.path)
+        old = exchange.old_node(directory, decision)
         chosen = choose_extensions(load_mail, has_mail(old), extensions)
         staying = {folder for extension in chosen for folder in extension.folders}
         if decision is None and invitation is not None and _has_just_rejoined(directory, old, invitation):
@@ -184,9 +169,9 @@ def rejoin(
         if decision is None and invitation is None and is_unchanged and _is_repetition(directory, old, address):
             progress(f"{old['name']} has already rejoined, and has not run since")
             return _result(directory, old[_FORMER_ID])
-        is_resumed = decision is not None or exists(_staging_folder(directory, old) / "new" / "node.json")
+        is_resumed = decision is not None or exists(exchange.staging_folder(directory, old) / "new" / "node.json")
         if decision is None:
-            _check_exchangeable(directory, old, staying)
+            exchange.check_exchangeable(directory, old, staying)
             ask = partial(
                 join,
                 name=plain_name(node or old["name"]),
@@ -212,36 +197,11 @@ def rejoin(
                 )
                 if tables := [kind.table for extension in chosen for kind in extension.recorded_files]:
                     _save_records(directory, old, MachineSet(machines, chosen), tables, progress)
-            directory.write(REJOIN, json.dumps({"node": old}).encode())
-        rejoined = _exchange(directory, staying)
+            exchange.decide(directory, old)
+        exchange.finish(directory, staying)
         if is_resumed:  # The new member may have been removed since the interrupted call.
             confirm_join(directory, address, progress)
-        return rejoined
-
-
-def _old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return the node.json of the member being replaced. From step 2 on, it is read from `decision`."""
-    if decision is None:
-        check_finished(directory.path)
-        return directory.read_node()
-    check_node(decision.get("node"), directory.path / REJOIN)
-    return dict(decision["node"])
-
-
-def _check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying: Collection[str]) -> None:
-    """Raise an error now for any problem that would block step 3.
-
-    By that step the cluster has already removed the member, so it would be too late to refuse.
-    """
-    if old.get("firewall"):
-        Nft().ruleset()
-    for entry in _member_data(directory.path, staying):
-        if os.path.ismount(entry) or (is_symlink(entry) and os.path.isdir(entry)):
-            raise StorageRefusal(
-                f"{entry} is a mount point or a link, and cannot be set aside",
-                subject=str(entry),
-                remedy="put an empty folder in its place, and move that back to its disk afterwards",
-            )
+        return _result(directory, old["node_id"])
 
 
 def _join(
@@ -256,7 +216,7 @@ def _join(
     If a first attempt without an invitation fails and no member can have acted on it, the folder is removed again.
     """
     keystore = Keystore(directory, old["cluster_id"], old["node_id"])
-    stage = _staging_folder(directory, old)
+    stage = exchange.staging_folder(directory, old)
     begun = Token.parse(read_file(stage / "token").decode("ascii", "replace")) if exists(stage / "token") else None
     token = invitation or begun or Token.new(_oldest_trusted_root(keystore))
     addresses = [address] if address else [peer.address for peer in keystore.trust().peers.values()]
@@ -369,29 +329,6 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
     return error
 
 
-def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
-    """Set the old data aside and move the new data into its place (step 3)."""
-    root = directory.path
-    decision = read_object(root / REJOIN) or {}
-    old = _old_node(directory, decision)
-    stage = _staging_folder(directory, old)
-    aside = root / FORMER / old["node_id"]
-    if not decision.get("aside"):
-        if old.get("firewall"):  # The table is named after the old id, and would keep dropping later members' packets.
-            Nft().remove_table(old["node_id"], old["listen"][1], old["before"])
-        directory.write(f"{aside.relative_to(root)}/VERSION", f"{VERSION}\n".encode())
-        hand_over(root)  # An application that runs as root has created these files as root.
-        _move([each for each in _member_data(root, staying) if each != stage], aside)
-        directory.write(REJOIN, json.dumps({**decision, "aside": True}).encode())
-    if exists(stage / "new"):
-        _move(_member_data(stage / "new", staying), root)
-    if exists(stage):
-        shutil.rmtree(stage)
-    result = _result(directory, old["node_id"])
-    directory.remove(REJOIN)
-    return result
-
-
 def _result(directory: DataDirectory, former_id: str) -> Rejoined:
     new = directory.read_node()
     return Rejoined(new["cluster"], new["name"], new["node_id"], former_id, str(directory.path / FORMER / former_id))
@@ -404,7 +341,11 @@ def _has_just_rejoined(directory: DataDirectory, node: Mapping[str, Any], invita
 
 def _is_repetition(directory: DataDirectory, node: Mapping[str, Any], address: Address | None) -> bool:
     """Return True if a recent rejoin has created `node`, which has not run since and is still a member."""
-    if not _is_unused(directory, node) or has_run(directory) or exists(_staging_folder(directory, node) / "new"):
+    if (
+        not _is_unused(directory, node)
+        or has_run(directory)
+        or exists(exchange.staging_folder(directory, node) / "new")
+    ):
         return False
     age = time.time() - (directory.path / "node.json").stat().st_mtime
     return 0 <= age < _REPETITION_SECONDS and is_confirmed_member(directory, node, address)
@@ -414,25 +355,3 @@ def _is_unused(directory: DataDirectory, node: Mapping[str, Any]) -> bool:
     """Return True if `node` was created by a rejoin, and has no data yet."""
     has_data = exists(directory.path / "machines.json") or any(directory.path.glob("tables/*"))
     return _FORMER_ID in node and not has_data
-
-
-def _staging_folder(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
-    """Return the staging folder.
-
-    It is named after the cluster, so that an attempt from before a `recover` is not continued.
-    """
-    return directory.path / f"rejoin-{old['cluster_id']}"
-
-
-def _member_data(folder: Path, staying: Collection[str]) -> list[Path]:
-    """Return the entries in `folder` that belong to the member. `staying` lists the extensions' folders."""
-    names = node_names(folder).difference(_HOST_ENTRIES, staying)
-    return sorted(folder / name for name in names if not name.startswith(EVENTS))
-
-
-def _move(entries: Sequence[Path], folder: Path) -> None:
-    for entry in entries:
-        entry.rename(folder / entry.name)
-        sync_directory(folder)
-        sync_directory(entry.parent)
-        failpoints.reach("rejoin.move")

@@ -1,4 +1,4 @@
-"""The failpoints at which the tests of `destroy` and `rejoin` kill a process."""
+"""The failpoints at which the tests of `destroy`, `rejoin` and `join --keep-data` kill a process."""
 
 from __future__ import annotations
 
@@ -13,3 +13,4 @@ CRASHED_AT = {*STEPS, *(each.partition(":")[0] for each in WIPING)}
 LEAVING = ("recover.decided", "recover.tables.before", "recover.tables.after", "recover.identity", "leave.marker")
 
 MOVE = "rejoin.move"
+MERGED = "merge.part"

@@ -26,6 +26,7 @@ from raftcluster.errors import DataVersion, StorageFailed, StorageFull, StorageR
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.merging import all_rows
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.timing.time_jumps import Rewindable, believed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
@@ -36,10 +37,10 @@ from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import FACTS, FORMER_PRODUCT, ClusterView
 from raftcluster.membership.teardown.division import Divisible
-from raftcluster.storage.directory import LEAVE, DataDirectory, read_file
+from raftcluster.storage.directory import LEAVE, DataDirectory, read_file, read_object
 from raftcluster.storage.former_records import FORMER
 from raftcluster.storage.log import LogStore, segment_files
-from raftcluster.storage.ports import Entry, Record
+from raftcluster.storage.ports import Entry, Record, Snapshot
 from raftcluster.storage.tables import LmdbTableStore
 
 REJOIN: Final = "rejoin.json"
@@ -49,6 +50,8 @@ RECOVER: Final = "recover.json"
 
 A command creates its file before it changes or replaces the node's data, and removes the file once it has finished.
 """
+KEEPS_DATA: Final = "keeps_data"
+"""Field of rejoin.json that is true if the member is replaced by a join with `keep_data`, and not by `rejoin`."""
 
 
 class StoppedNode(Closing):
@@ -128,11 +131,15 @@ class StoppedNode(Closing):
     def rows(self, name: str) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and values of the table `name`, given as `MACHINE.TABLE`."""
         machine, _, table = name.partition(".")
-        start = b""
-        while rows := self.applier.tables(machine).scan(table, start, limit=limits.SCAN_ROWS):
-            yield from rows
-            last_key, _ = rows[-1]
-            start = last_key + b"\0"
+        return all_rows(self.applier.tables(machine), table)
+
+    def snapshot(self) -> Snapshot:
+        """Return the tables with all entries applied, for a backup. The state must be that of a cluster."""
+        anchor = self.anchor
+        if anchor is None or anchor.index < self.last[0]:
+            (_, _, previous_term), (command, index, term) = self.entries[-2:]
+            anchor = Anchor(index, term, command, previous_term, tuple(sorted(self.voters)), self.applier.stamp)
+        return self.applier.overlay.image(anchor.index).to_snapshot(anchor.encode())
 
     def doubts_clock(self, wall: int) -> bool:
         """Return True if the wall clock time `wall` is too far ahead of the stored cluster time to be trusted.
@@ -251,6 +258,12 @@ def replay(
 
 def check_finished(path: Path) -> None:
     """Raise `StorageRefusal` if a command that replaces the node in the data directory `path` was interrupted."""
+    if exists(path / REJOIN) and (read_object(path / REJOIN) or {}).get(KEEPS_DATA):
+        raise StorageRefusal(
+            f"a join with --keep-data was started in {path} but did not finish",
+            subject=str(path),
+            remedy="run the same `raftcluster join` or `raftcluster certs import` again",
+        )
     commands = {LEAVE: "destroy --this-host --keep-data", RESTORE: "restore", RECOVER: "recover", REJOIN: "rejoin"}
     for file, verb in commands.items():
         if exists(path / file):

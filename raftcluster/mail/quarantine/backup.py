@@ -63,13 +63,17 @@ class MessageFiles(RecordedFiles, MessageDivision):
         return (content.reference, content.digest) if is_kept_by_node(content) else None
 
     def copies(self, name: str) -> Iterator[BinaryIO]:
-        with suppress(OSError):  # A node that runs without the quarantine may have files too, as after a restore.
-            yield open_file(self._directory / self._folder / name)
+        # A node that runs without the quarantine may have files too, as after a restore.
+        yield from self.stored_copies(self._directory, name)
         with suppress(OSError, Unavailable, UnknownMessage):
             if self._held_mail is not None:
                 yield self._held_mail.copies.open(name)
             elif (message := fetch_copy(self._links, self._read(name).content)) is not None:
                 yield io.BytesIO(message)
+
+    def stored_copies(self, directory: Path, name: str) -> Iterator[BinaryIO]:
+        with suppress(OSError):
+            yield open_file(directory / self._folder / name)
 
     def _read(self, name: str) -> HeldMessage:
         return self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(name)))

@@ -13,12 +13,12 @@ from raftcluster.mail.quarantine.machine import (
     ID_BYTES,
 )
 
-_TIME_BYTES: Final = 6
+TIME_BYTES: Final = 6
 
 
 def make_id(milliseconds: int) -> str:
     """Return a new id whose timestamp is the given cluster time."""
-    return (milliseconds.to_bytes(_TIME_BYTES, "big") + os.urandom(ID_BYTES - _TIME_BYTES)).hex()
+    return (milliseconds.to_bytes(TIME_BYTES, "big") + os.urandom(ID_BYTES - TIME_BYTES)).hex()
 
 
 def to_ident(id: str) -> bytes:
@@ -36,9 +36,9 @@ def to_ident(id: str) -> bytes:
 
 def time_of(ident: str) -> int:
     """Return the timestamp of an id, in milliseconds of cluster time."""
-    return int(ident[: 2 * _TIME_BYTES], 16)
+    return int(ident[: 2 * TIME_BYTES], 16)
 
 
 def id_at(milliseconds: int) -> str:
     """Return the lowest id with the given timestamp: a lower bound for the ids created since then."""
-    return milliseconds.to_bytes(_TIME_BYTES, "big").ljust(ID_BYTES, b"\0").hex()
+    return milliseconds.to_bytes(TIME_BYTES, "big").ljust(ID_BYTES, b"\0").hex()

@@ -23,6 +23,11 @@ Commands
     ["hand-over", node id, node name]                                                   -> the time at which it began
     ["end-hand-over", node id, that time, whether it is complete or else canceled]      -> None
     ["keep", node id, ids]                                                              -> None: the first claim wins
+    ["merge", [`RecordCopy`, ...]]                                                      -> [expired ids, taken ids]
+
+`merge` adds the records of another cluster, with their expiry times. It neither evicts nor refuses for lack of room,
+because their mail has been acknowledged. If a message is already here, it gets the copy's deliveries and the later
+expiry. A copy whose id is taken by a different message is left out.
 
 `claim-again` can also move a recipient from delivered to claimed, provided that no other claim was made since the one
 that it names. The recipient then counts as not having the message until this claim delivers it.
@@ -118,6 +123,7 @@ _RECIPIENT: Final = Struct(">H")
 ID_BYTES: Final = 16
 DIGEST_BYTES: Final = 32
 SEAL_BYTES: Final = 32
+_RELEASE_FIELDS: Final = (int, str, int, str, str, str, int, int, int, int, str, int)
 _CONTEXT: Final = "raftcluster quarantine 1"
 
 ACT_KINDS: Final = ("claimed", "delivered", "failed", "discarded")
@@ -283,6 +289,23 @@ class HeldMessage(NamedTuple):
         return Envelope.of(self.content.envelope)
 
 
+class RecordCopy(NamedTuple):
+    """The record of a message that another cluster has held. See the command `merge`."""
+
+    content: list[Value]
+    """The fields of `Content`."""
+    seal: bytes
+    captured: int
+    expires: int
+    releases: list[Value]
+    """The fields of each `Release` that is delivered or has failed."""
+
+    @property
+    def id(self) -> bytes:
+        """The message's id."""
+        return bytes(self.content[0])
+
+
 class QuarantineAct(NamedTuple):
     """An audit trail entry ("act"): a step of a release, an export, a discard, an eviction, or a settings change.
 
@@ -393,6 +416,8 @@ class QuarantineMachine(GatedMachine):
                 _check_origin(node_id=node_id)
                 _keep(tables, node_id, idents)
                 return None
+            case ["merge", list(copies)] if has_safe_defaults():
+                return _merge(tables, time, copies)
             case _:
                 raise Rejected("malformed or unknown quarantine command", subject=NAME)
 
@@ -426,7 +451,7 @@ class QuarantineMachine(GatedMachine):
         elif table == RELEASES:
             check_bytes("id and number", key, ID_BYTES + _RECIPIENT.size)
             release = Release(0, *codec.unpack(value))
-            check_row(release, int, str, int, str, str, str, int, int, int, int, str, int)
+            check_row(release, *_RELEASE_FIELDS)
             if release.state == "held":
                 raise ValueError("a held recipient has no row")
         elif table == EXPIRIES:
@@ -644,12 +669,78 @@ def _capture(tables: Tables, time: int, content: Content, seal: bytes) -> list[V
             remedy="discard some, or keep them for a shorter time",
         )
     expires = time + _lifetime(content, settings)
+    _insert(tables, ident, packed, time, expires)
+    return [time, expires]
+
+
+def _insert(tables: Tables, ident: bytes, packed: bytes, captured: int, expires: int) -> None:
+    count, size = read_usage(tables)
     tables.put(MESSAGES, ident, packed)
-    tables.put(STATES, ident, codec.pack([time, expires, 0, len(packed)]))
+    tables.put(STATES, ident, codec.pack([captured, expires, 0, len(packed)]))
     tables.put(EXPIRIES, NUMBER.pack(expires) + ident, b"")
     put_number(tables, _COUNT, count + 1)
     put_number(tables, _BYTES, size + len(packed))
-    return [time, expires]
+
+
+def _merge(tables: Tables, time: int, copies: Sequence[Value]) -> list[Value]:
+    if len(copies) > BATCH_MESSAGES:
+        raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(copies)}", subject="copies")
+    expired: list[bytes] = []
+    taken: list[bytes] = []
+    for copy in [_checked_copy(each) for each in copies]:
+        content = Content(*copy.content)
+        expires = min(copy.expires, time + int(QUARANTINE_MAX_SECONDS * 1000))
+        row = tables.get(STATES, copy.id)
+        if row is not None and _message(tables, copy.id, row).expires <= time:
+            _remove(tables, copy.id)
+            row = None
+        if row is None:
+            if expires <= time:
+                expired.append(copy.id)
+                continue
+            _insert(tables, copy.id, codec.pack([*content[1:], copy.seal]), min(copy.captured, time), expires)
+        message = read_message(tables, time, copy.id)
+        if (message.content.digest, message.content.envelope) == (content.digest, content.envelope):
+            _merge_state(tables, message, expires, [Release(*each) for each in copy.releases])
+        else:
+            taken.append(copy.id)
+    return [expired, taken]
+
+
+def _checked_copy(values: Value) -> RecordCopy:
+    """Raise `Rejected` unless `values` are the fields of a valid `RecordCopy`."""
+    try:
+        check_row(values, list, bytes, int, int, list)
+        copy = RecordCopy(*values)
+        recipients = len(Content(*copy.content).check().recipients)
+        check_bytes("seal", copy.seal, SEAL_BYTES)
+        for each in copy.releases:
+            check_row(each, *_RELEASE_FIELDS)
+        releases = [Release(*each) for each in copy.releases]
+    except (TypeError, ValueError) as error:
+        raise Rejected("malformed copy of a record", subject=NAME) from error
+    if copy.captured < 0 or not all(
+        1 <= each.number <= recipients and each.state in ("delivered", "failed") for each in releases
+    ):
+        raise Rejected("malformed copy of a record", subject=NAME)
+    return copy
+
+
+def _merge_state(tables: Tables, message: HeldMessage, expires: int, releases: Sequence[Release]) -> None:
+    """Give a message the later expiry, and the outcomes of another cluster's releases. A delivery always wins."""
+    ident = message.content.id
+    delivered = message.delivered
+    for theirs in releases:
+        ours = read_release(tables, message, theirs.number)
+        if ours.state == "held" or (theirs.state == "delivered" != ours.state):
+            # Tokens count only in the cluster that has issued them.
+            merged = theirs._replace(token=ours.token, until=0, delivered_by=0)
+            tables.put(RELEASES, ident + _RECIPIENT.pack(merged.number), codec.pack(list(merged[1:])))
+            delivered += merged.state == "delivered"
+    if expires > message.expires:
+        tables.delete(EXPIRIES, NUMBER.pack(message.expires) + ident)
+        tables.put(EXPIRIES, NUMBER.pack(expires) + ident, b"")
+    _put_state(tables, message._replace(expires=max(expires, message.expires), delivered=delivered))
 
 
 def _lifetime(content: Content, settings: QuarantineSettings) -> int:

@@ -55,7 +55,7 @@ from raftcluster.transport.certificates import (
     verify_key,
     verify_token_signature,
 )
-from raftcluster.transport.handshake import VERSION_FIELD, printable
+from raftcluster.transport.handshake import SAFE_DEFAULTS, VERSION_FIELD, printable
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import TlsStream
 
@@ -182,7 +182,10 @@ class Admission:
                 if certificate is not None and fingerprint(certificate) in pins:
                     log.debug("bundle of generation %d for %s", generation.number, node_id)
                     live = list(view.live().values())
-                    return Bundle(view.facts, generation.number, certificate, roots, live, view.revision, chain)
+                    is_safe = SAFE_DEFAULTS in view.enabled
+                    return Bundle(
+                        view.facts, generation.number, certificate, roots, live, view.revision, chain, is_safe
+                    )
             if admitting is not None and admitting.phase == "aborted":
                 raise Unavailable(f"generation {number} was aborted: {admitting.reason}", remedy="try again")
             text = generation_progress(view, view.pending.number if view.pending else number)

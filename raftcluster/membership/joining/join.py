@@ -55,7 +55,7 @@ from raftcluster.membership.joining.join_protocol import (
     request_chain,
     request_greeting,
 )
-from raftcluster.membership.joining.node_record import JOINED_WITH, cluster_fields, has_mail, own_fields
+from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, cluster_fields, has_mail, own_fields
 from raftcluster.membership.reporting.confirmation import confirm_join
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.state.records import SCHEMA, rejected
@@ -88,7 +88,7 @@ from raftcluster.transport.certificates import (
     verify_root,
 )
 from raftcluster.transport.connect import dial_rooted
-from raftcluster.transport.handshake import check_member_version
+from raftcluster.transport.handshake import SAFE_DEFAULTS, check_member_version
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.stream import TlsStream
@@ -110,6 +110,15 @@ class Joined:
     generation: int
     members: list[str]
     """The names of the members."""
+    backup: str = ""
+    """After a join with `keep_data`, the file with the host's former state. It is empty if there was no state."""
+
+
+class Abilities(NamedTuple):
+    """What a host must know about a cluster before it brings data along."""
+
+    mail: bool
+    safe_defaults: bool
 
 
 class Offer(NamedTuple):
@@ -167,6 +176,7 @@ def join(
     reason: str = "",
     arbiter: bool = False,
     former: FormerMember | None = None,
+    check: Callable[[Abilities], None] = lambda abilities: None,
     progress: Callable[[str], None] = lambda text: None,
     clock: Callable[[], float] = time.time,
 ) -> Joined:
@@ -181,6 +191,7 @@ def join(
         firewall: The result of the firewall's pre-installation check, or None for a node without firewall rules.
         reason: A string of up to 253 bytes for the audit trail.
         former: The joiner's previous membership, which is removed. In that case the joiner creates the token itself.
+        check: Called before the token is used, and may raise to give up.
 
     Raises:
         Rejected: The host at `address` does not belong to the token's cluster (code `fingerprint`), a member was
@@ -207,6 +218,7 @@ def join(
         hello = {"product": product, "schema": dict(schema), "migrating": targets(checked(features))}
         root, stream = _dial(address, listen[0], greeting["root"], token, hello, progress)
         with closing(stream):
+            check(Abilities(has_mail(greeting), greeting.get(SAFE_DEFAULTS) is True))
             cluster_id = verify_root(root)[0]
             keystore = Keystore(directory, cluster_id, node_id)
             request = keystore.request(UNNUMBERED)
@@ -353,14 +365,25 @@ def _earlier_result(path: Path, arguments: list[Value]) -> Joined | None:
         return None
     if knows_removal(path) or exists(path / TEARDOWN_MARKER):
         return None
+    return stored_result(path, node)
+
+
+def stored_result(path: Path, node: Mapping[str, Any]) -> Joined:
+    """Return the result of the join that has created the member in `path`, whose node.json is `node`."""
     trust = Keystore(DataDirectory.look(path), node["cluster_id"], node["node_id"]).trust()
     names = sorted({node["name"], *(peer.name for peer in trust.peers.values())})
-    return Joined(node["node_id"], node["cluster_id"], node["cluster"], trust.presented, names)
+    backup = str(path.absolute() / node[FORMER_BACKUP]) if FORMER_BACKUP in node else ""
+    return Joined(node["node_id"], node["cluster_id"], node["cluster"], trust.presented, names, backup)
 
 
 def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:
     """Open a new data directory, or one left unfinished by an earlier attempt to join."""
-    return DataDirectory.begin(path, lambda root: exists(root / "join.json"))
+    try:
+        return DataDirectory.begin(path, lambda root: exists(root / "join.json"))
+    except StorageRefusal as error:
+        if os.path.exists(Path(path, "node.json")) and not knows_removal(Path(path)):
+            error.remedy += "; a cluster of one can join with its data: stop its node, and add --keep-data"
+        raise
 
 
 def _begin_attempt(directory: DataDirectory, token_id: str) -> str:
@@ -515,29 +538,35 @@ def write_bundle(folder: str | os.PathLike[str], bundle: Value) -> None:
 
 
 def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) -> Joined:
-    """Complete a join started by `request_certificate`, using the bundle that a member created for the request.
+    """Complete the request that was made in `path` with the bundle in `folder`."""
+    return store_bundle(path, read_bundle(folder), folder)
 
-    Args:
-        path: The data directory in which the request was made.
-        folder: The folder with the files written by `write_bundle`.
 
-    Returns:
-        The new member's id and its cluster, as returned by `join`.
-
-    Raises:
-        Rejected: The bundle is for a different request, or its certificate chain is inconsistent.
-        StorageRefusal: The folder contains no bundle, or no request was made in `path`.
-    """
+def read_bundle(folder: str | os.PathLike[str]) -> Bundle:
+    """Return the bundle that `write_bundle` has written to `folder`. Raises `StorageRefusal` if there is none."""
     file = Path(folder) / BUNDLE
     try:
         with open_file(file) as opened:
-            bundle = Bundle.read(unpack(read_limited(opened, limits.CARRIED_BYTES, "export it again", str(file))))
+            return Bundle.read(unpack(read_limited(opened, limits.CARRIED_BYTES, "export it again", str(file))))
     except OSError as error:
         remedy = "specify the folder written by `raftcluster certs export`"
         raise StorageRefusal(f"{file}: {error.strerror}", subject=str(file), remedy=remedy) from error
     except FrameError as error:
         text = f"{file} is not a bundle: {error}"
         raise StorageRefusal(text, subject=str(file), remedy="export it again") from error
+
+
+def imported_earlier(path: Path, bundle: Bundle) -> Joined | None:
+    """Return the result of a completed import of `bundle` into `path`, if any."""
+    node = read_object(path / "node.json")
+    if node is None or exists(path / "join.json") or all(each.node_id != node["node_id"] for each in bundle.members):
+        return None
+    return stored_result(path, node)
+
+
+def store_bundle(path: str | os.PathLike[str], bundle: Bundle, folder: str | os.PathLike[str]) -> Joined:
+    """Like `import_bundle`, for a bundle that was read from `folder`."""
+    file = Path(folder) / BUNDLE
     with as_owner(), DataDirectory.open(path) as directory:
         node = read_object(directory.path / "request.json")
         attempt = read_object(directory.path / "join.json")

@@ -35,7 +35,7 @@ from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import certificate_hash, public_key, request_hash, sign, verify_root
 from raftcluster.transport.connect import dial_untrusted
-from raftcluster.transport.handshake import NO_CLUSTER
+from raftcluster.transport.handshake import NO_CLUSTER, SAFE_DEFAULTS
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.sockets import Resolve
 from raftcluster.transport.stream import TlsStream
@@ -99,6 +99,8 @@ class Bundle:
     revision: int
     """The revision of the tables from which the bundle was built."""
     chain: Sequence[ManifestLink]
+    has_safe_defaults: bool = False
+    """True if the cluster has enabled `raftcluster.safe-defaults`, and so has no member of release 1.0."""
 
     def message(self) -> dict[str, Value]:
         """Return the bundle in its wire format."""
@@ -110,6 +112,7 @@ class Bundle:
             "members": [member.values() for member in self.members],
             "revision": self.revision,
             "chain": [link.values() for link in self.chain],
+            SAFE_DEFAULTS: self.has_safe_defaults,
         }
 
     @classmethod
@@ -127,6 +130,7 @@ class Bundle:
             members=[_member(values) for values in field(message, "members", list)],
             revision=field(message, "revision", int),
             chain=[ManifestLink.check(values) for values in field(message, "chain", list)],
+            has_safe_defaults=message.get(SAFE_DEFAULTS) is True,
         )
         bundle._check_roots()
         return bundle

@@ -15,6 +15,8 @@ JOINED_WITH: Final = "joined_with"
 
 It is used to recognize a retry of a `join` or `rejoin` that has already succeeded.
 """
+FORMER_BACKUP: Final = "former_backup"
+"""Field of node.json with the backup that a join with `keep_data` has left, relative to the data directory."""
 TWO_HOSTS: Final = "two_hosts"
 """Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
 LEFT: Final = "left"

@@ -49,7 +49,7 @@ from raftcluster.membership.trust import endorsement
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import REMOVED, DataDirectory, knows_removal
 from raftcluster.transport.certificates import fingerprint, validity
-from raftcluster.transport.handshake import printable
+from raftcluster.transport.handshake import SAFE_DEFAULTS, printable
 from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
 from raftcluster.transport.sockets import Resolve
@@ -373,7 +373,7 @@ class Reconciler(Background):
 
     def _configure_links(self, view: ClusterView) -> None:
         """Configure links to exactly the members in the tables, which also closes the links to removed members."""
-        self._links.describe({"products": view.products})
+        self._links.describe({"products": view.products, SAFE_DEFAULTS: SAFE_DEFAULTS in view.enabled})
         observers = view.observers()
         self._links.set_unhurried(observers if self._host.id in observers else ())
         # Tables older than this node's stored trust must not overwrite the peers that it learned from newer ones.

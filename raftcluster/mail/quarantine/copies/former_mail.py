@@ -43,6 +43,7 @@ from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from raftcluster.storage.directory import replace_file, sync_directory
 from raftcluster.storage.former_records import read_records
+from raftcluster.storage.unmerged import is_merging
 
 FORMER_FOLDER: Final = "quarantine-former"
 LOOK_SECONDS: Final = 2.0
@@ -103,7 +104,7 @@ class FormerMail(Background):
         return {"quarantine-former": text} if text else {}
 
     def _step(self) -> float:
-        if time.monotonic() >= self._next_comparison:
+        if time.monotonic() >= self._next_comparison and not is_merging(self._context.directory):
             self._try_to_set_aside()
         self._has_files = _has_files(self._folder)
         return LOOK_SECONDS

@@ -24,6 +24,7 @@ from raftcluster.mail.quarantine.copies.records import read_unrecorded
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, QuarantineAct, read_acts
 from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.storage.unmerged import is_merging
 
 QUARANTINE_ORPHAN_SECONDS: Final = 3_600.0
 """Grace period for a file whose record was never seen, or whose capture failed and may be retried."""
@@ -125,6 +126,8 @@ class Sweeper:
 
         `unrecorded` must list all files without a record. Raises the same errors as `delete_gone`.
         """
+        if is_merging(self._store.folder.parent):  # The mail that this host has brought still awaits its records.
+            return
         now = time.monotonic()
         with self._lock:
             self._settled_at = {ident: at for ident, at in self._settled_at.items() if at > now}

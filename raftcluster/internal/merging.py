@@ -1,0 +1,44 @@
+"""The interface of an extension whose data a host brings along when it joins with `keep_data`."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from raftcluster.codec import Value
+from raftcluster.internal import limits
+from raftcluster.machine import ReadTables
+
+BATCH_BYTES: Final = 64 * limits.KIB
+"""Target size of a batch. No further row is added once a batch has reached it."""
+
+
+class Merging(ABC):
+    """An extension that can merge the data of a host's former cluster into the host's new cluster."""
+
+    merge_needs_safe_defaults = False
+    """True if members of release 1.0 cannot apply the commands of `merge`."""
+
+    @abstractmethod
+    def batches_to_merge(self, tables_of: Callable[[str], ReadTables], time: int) -> Iterator[Value]:
+        """Yield the data in the tables of a stopped node, whose cluster time is `time`. The extension is not open.
+
+        The batches are stored until they are merged, so a later release must still understand them.
+        """
+
+    @abstractmethod
+    def merge(self, batches: Sequence[Value]) -> None:
+        """Merge some of the batches into the running node's cluster. Raises `Unavailable` if it has to wait.
+
+        After an error or a crash, the same batches are passed again.
+        """
+
+
+def all_rows(tables: ReadTables, table: str) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and values of a table, which is read page by page."""
+    start = b""
+    while rows := tables.scan(table, start, limit=limits.SCAN_ROWS):
+        yield from rows
+        last_key, _ = rows[-1]
+        start = last_key + b"\0"

@@ -1,0 +1,283 @@
+"""Joining with `keep_data`: a cluster of one becomes a member of another cluster, and brings its data along.
+
+    1 save      The state is written to the staging folder: as a backup, and as the parts that are to be merged.
+    2 join      The host joins with a new data directory in the staging folder, by a token or by files.
+    3 exchange  As in a `rejoin`, the new member takes the place of the old one. See `exchange`.
+    4 merge     Once the new member runs, it proposes the parts to its cluster. See `node.merger`.
+
+Until step 3, the old node can be started as if nothing had happened. It may then accept more mail, so each attempt
+saves the state again. Whatever can be refused is refused before step 2, which uses up the invitation.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, BinaryIO, NamedTuple
+
+from raftcluster.errors import BackupIncomplete, Rejected, StorageRefusal
+from raftcluster.extension import Extension, RecordedFiles
+from raftcluster.internal.merging import Merging
+from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.file_status import exists, is_dir
+from raftcluster.internal.system.launcher import reuse_command, this_host_command
+from raftcluster.lifecycle import exchange
+from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
+from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
+from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
+from raftcluster.lifecycle.machine_set import MachineSet
+from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.machine import StateMachine
+from raftcluster.membership.joining import join as joining
+from raftcluster.membership.joining.join import Abilities, Joined
+from raftcluster.membership.joining.join_protocol import Bundle
+from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, has_mail
+from raftcluster.membership.state.records import product_name, rejected
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
+from raftcluster.migration import Migration
+from raftcluster.storage.directory import MERGE, TEARDOWN_MARKER, DataDirectory, knows_removal, read_object, refusals
+from raftcluster.storage.unmerged import write_parts
+from raftcluster.transport.handshake import NAME_THE_APP
+
+Check = Callable[[Abilities], None]
+"""Raises an error if a cluster with these abilities cannot take the host's data."""
+
+
+class Program(NamedTuple):
+    """The application that has run the host's node, and the function that receives its warnings."""
+
+    load_mail: LoadMail
+    machines: Sequence[StateMachine | Migration]
+    extensions: GivenExtensions
+    features: Sequence[str]
+    progress: Callable[[str], None]
+
+
+def has_former_node(path: Path, token_id: str | None = None) -> bool:
+    """Return True if `path` has a node to replace, and not one that a join with this token has made."""
+    if exists(path / REJOIN):
+        return True
+    node = read_object(path / "node.json") if is_dir(path) else None
+    return node is not None and not exists(path / "join.json") and token_id not in node.get(JOINED_WITH, ())
+
+
+@as_owner()
+def join(path: Path, program: Program, product: str, token_id: str, ask: Callable[[Path, Check], Joined]) -> Joined:
+    """Replace the cluster of one in `path` with the member that `ask` creates in the directory that it is given."""
+    with DataDirectory.open(path) as directory:
+        if not _is_decided(directory):
+            old = _standalone_node(directory, product)
+            new = exchange.staging_folder(directory, old) / "new"
+            if has_former_node(new, token_id):  # An interrupted call has joined with another token.
+                shutil.rmtree(new)
+            with _saved(directory, old, program) as check:
+                ask(new, check)
+            _decide(directory, old)
+        return _finish(directory)
+
+
+@as_owner()
+def requesting_directory(path: Path, product: str, *, mail: bool) -> Path:
+    """Return the directory in which the cluster of one in `path` makes its request. Its node may be running."""
+    directory = DataDirectory.look(path)
+    old = _standalone_node(directory, product)
+    _check_mail(old, mail)
+    stage = exchange.staging_folder(directory, old)
+    with refusals(stage):
+        stage.mkdir(mode=0o700, exist_ok=True)
+        if has_former_node(stage / "new"):  # An interrupted call has joined.
+            shutil.rmtree(stage / "new")
+    return stage / "new"
+
+
+def import_bundle(path: Path, folder: str | os.PathLike[str], program: Program) -> Joined | None:
+    """Replace the cluster of one in `path` with the member that the bundle in `folder` admits.
+
+    Returns None if no request was made in `path` with `keep_data`.
+    """
+    bundle = joining.read_bundle(folder)
+    with as_owner():
+        if not has_former_node(path):
+            return None
+        if not exists(path / REJOIN):
+            directory = DataDirectory.look(path)
+            node = directory.read_node()
+            if FORMER_BACKUP in node and (joined := joining.imported_earlier(path, bundle)):
+                return joined
+            if not exists(exchange.staging_folder(directory, node) / "new"):
+                return None
+        return _import(path, bundle, folder, program)
+
+
+def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program: Program) -> Joined:
+    with DataDirectory.open(path) as directory:
+        if not _is_decided(directory):
+            old = _standalone_node(directory, None)
+            new = exchange.staging_folder(directory, old) / "new"
+            with _saved(directory, old, program) as check:
+                check(Abilities(mail=True, safe_defaults=bundle.has_safe_defaults))  # The request has checked `mail`.
+                if joining.imported_earlier(new, bundle) is None:
+                    joining.store_bundle(new, bundle, folder)
+            _decide(directory, old)
+        return _finish(directory)
+
+
+def _is_decided(directory: DataDirectory) -> bool:
+    return (read_object(directory.path / REJOIN) or {}).get(exchange.KEEPS_DATA) is True
+
+
+def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str, Any]:
+    """Return the content of node.json. Raises `StorageRefusal` unless the node is a cluster of one of `product`."""
+    root = directory.path
+    check_finished(root)
+    old = directory.read_node()
+    if exists(root / TEARDOWN_MARKER):
+        text = f"the node in {root} was destroyed, but its teardown has not finished"
+        raise StorageRefusal(text, subject=str(root), remedy=f"run {reuse_command(root)}, and try again")
+    if knows_removal(root):
+        text = f"the node in {root} was removed from cluster {old['cluster']}"
+        raise StorageRefusal(text, subject=str(root), remedy=f"first run {this_host_command(root)} --keep-data")
+    peers = Keystore(directory, old["cluster_id"], old["node_id"]).trust().peers
+    _check_alone(root, old, [each.name for each in peers.values()])
+    if product is not None and product_name(product) != product_name(old["product"]):
+        text = f"{root} has the data of product {old['product']!r}, but this is {product!r}"
+        raise StorageRefusal(text, subject=str(root), remedy=f"join with the program that ran here; {NAME_THE_APP}")
+    return old
+
+
+def _check_alone(root: Path, old: Mapping[str, Any], others: Sequence[str]) -> None:
+    if others:
+        raise StorageRefusal(
+            f"only a cluster of one can join with its data, but cluster {old['cluster']} in {root} "
+            f"also has {', '.join(sorted(others))}",
+            subject=str(root),
+            remedy=f"remove this host from its cluster, and run {this_host_command(root)} --keep-data",
+        )
+
+
+def _check_mail(old: Mapping[str, Any], mail: bool) -> None:
+    if has_mail(old) and not mail:
+        raise rejected(
+            "incompatible",
+            "the cluster was created without mail, so it cannot take this host's data",
+            subject=old["name"],
+            remedy="join with an empty directory",
+        )
+
+
+@contextmanager
+def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -> Iterator[Check]:
+    """Save the state in the staging folder (step 1), and remove it again if the block fails.
+
+    The new member's directory is removed only after a refusal of the first attempt. In any other case, the cluster may
+    have admitted its key.
+    """
+    stage = exchange.staging_folder(directory, old)
+    chosen = choose_extensions(program.load_mail, has_mail(old), program.extensions)
+    exchange.check_exchangeable(directory, old, [folder for each in chosen for folder in each.folders])
+    was_begun = exists(stage / "new")
+    saved = stage / exchange.SAVED
+    shutil.rmtree(saved, ignore_errors=True)
+    try:
+        directory.record_folders(folder for each in chosen for folder in each.folders)
+        directory.make_folder(saved / MERGE)
+        merged = _save(directory, old, program, chosen, saved)
+
+        def check(abilities: Abilities) -> None:
+            _check_mail(old, abilities.mail)
+            if not abilities.safe_defaults and any(each.merge_needs_safe_defaults for each in merged):
+                raise rejected(
+                    "incompatible",
+                    "the cluster still has members that run release 1.0, which cannot take this host's held mail",
+                    subject=old["name"],
+                    remedy="upgrade all members, and run the same command again",
+                )
+
+        yield check
+    except BaseException as error:
+        is_untouched = not exists(stage / "new") or (not was_begun and isinstance(error, Rejected))
+        shutil.rmtree(stage if is_untouched else saved, ignore_errors=True)
+        raise
+
+
+def _save(
+    directory: DataDirectory, old: Mapping[str, Any], program: Program, chosen: Sequence[Extension], saved: Path
+) -> list[Merging]:
+    """Write the backup and the parts to the folder `saved`. Return the extensions that have something to merge."""
+    machines = MachineSet(program.machines, chosen)
+    with StoppedNode(directory, machines, [old["founder"]], program.features) as state:
+        if fault := state.examination.data_fault:
+            raise StorageRefusal(fault.message, subject=fault.subject, remedy="first run raftcluster recover")
+        view = state.view()
+        if (facts := view.facts) is None:  # The node has never run.
+            return []
+        _check_alone(
+            directory.path, old, [each.name for each in view.live().values() if each.node_id != old["node_id"]]
+        )
+        snapshot = state.snapshot()
+        header = BackupHeader(
+            facts.cluster_id,
+            facts.name,
+            facts.product,
+            facts.realm,
+            facts.lab,
+            old["name"],
+            machines.schemas(view.enabled),
+            snapshot.index,
+            snapshot.anchor,
+            int(time.time()),
+        )
+        kinds = [_StoredFiles(kind, directory.path) for each in chosen for kind in each.recorded_files]
+        try:
+            save_and_verify(saved / exchange.BACKUP, pieces_with_files(header, snapshot, kinds, saved))
+        except BackupIncomplete as error:
+            program.progress(f"warning: {error.message}")
+        return [
+            each
+            for each in chosen
+            if isinstance(each, Merging)
+            and write_parts(saved / MERGE, each.name, each.batches_to_merge(state.applier.tables, state.applier.stamp))
+        ]
+
+
+def _decide(directory: DataDirectory, old: Mapping[str, Any]) -> None:
+    stage = exchange.staging_folder(directory, old)
+    new = DataDirectory.look(stage / "new")
+    if exists(stage / exchange.SAVED / exchange.BACKUP):
+        new.update_node(**{FORMER_BACKUP: exchange.backup_name(old)})
+    # Clean up what an interrupted join leaves behind.
+    Keystore(new, "", "").forget([UNNUMBERED])
+    for name in ("join.json", "request.json"):
+        (new.path / name).unlink(missing_ok=True)
+    exchange.decide(directory, old, keeps_data=True)
+
+
+def _finish(directory: DataDirectory) -> Joined:
+    exchange.finish(directory, directory.recorded_folders())
+    return joining.stored_result(directory.path, directory.read_node())
+
+
+class _StoredFiles(RecordedFiles):
+    """The files of one kind in the directory of a stopped node, in the form in which a backup asks for them."""
+
+    def __init__(self, kind: RecordedFiles, root: Path) -> None:
+        self.name = kind.name
+        self.table = kind.table
+        self._kind = kind
+        self._root = root
+
+    def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None:
+        return self._kind.file_of(key, value)
+
+    def copies(self, name: str) -> Iterator[BinaryIO]:
+        return self._kind.stored_copies(self._root, name)
+
+    def is_recorded(self, name: str) -> bool:
+        return True
+
+    def restore(self, directory: Path, files: Iterable[tuple[str, Iterable[bytes]]]) -> None:
+        self._kind.restore(directory, files)

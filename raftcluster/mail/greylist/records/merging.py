@@ -1,0 +1,70 @@
+"""Brings the records, clients and aliases of a host's former cluster into its new one. See `Merging`.
+
+A batch is one of the commands with which a node also merges its local tables. Settings and lists stay behind, because
+they are configuration.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from queue import SimpleQueue
+from typing import Final
+
+from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError
+from raftcluster.extension import TickHost
+from raftcluster.internal import limits
+from raftcluster.internal.merging import BATCH_BYTES, all_rows
+from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.machine.aliases import ALIASES
+from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord
+from raftcluster.mail.greylist.machine.machine import NAME
+from raftcluster.mail.greylist.machine.record import RECORDS
+from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
+
+COMMANDS_IN_FLIGHT: Final = 4
+"""Enough to keep the cluster busy, and few enough that a check waits only some milliseconds behind them."""
+
+
+def merge_commands(tables: ReadTables) -> Iterator[Value]:
+    """Yield the commands that merge these tables. The aliases come last, because they need their records."""
+    yield from _commands("merge", ([key, 0, row] for key, row in all_rows(tables, RECORDS)))
+    yield from _commands("clients", ([key, _client_copy(row)] for key, row in all_rows(tables, CLIENTS)))
+    yield from _commands("aliases", ([alias, key] for alias, key in all_rows(tables, ALIASES)))
+
+
+def submit_all(host: TickHost, commands: Sequence[Value]) -> None:
+    """Submit the commands, a few at a time, and wait until all are applied. Raises the first error."""
+    outcomes: SimpleQueue[RaftclusterError | None] = SimpleQueue()
+
+    def wait_for_one() -> None:
+        if (error := outcomes.get()) is not None:
+            raise error
+
+    for number, command in enumerate(commands):
+        if number >= COMMANDS_IN_FLIGHT:
+            wait_for_one()
+        host.submit(NAME, command, lambda _, error: outcomes.put(error), deadline=limits.CALL_SECONDS)
+    for _ in commands[:COMMANDS_IN_FLIGHT]:
+        wait_for_one()
+    host.wait_for_peers(limits.CALL_SECONDS)
+
+
+def _client_copy(row: bytes) -> bytes:
+    """In a copy, `sequence` is the time that is compared with the cluster's tombstones."""
+    client = ClientRecord.unpack(row)
+    return client._replace(sequence=client.counted).pack()
+
+
+def _commands(verb: str, items: Iterable[list[Value]]) -> Iterator[Value]:
+    batch: list[Value] = []
+    size = 0
+    for item in items:
+        batch.append(item)
+        size += len(item[-1])
+        if len(batch) == ROWS_MAX or size >= BATCH_BYTES:
+            yield [verb, batch]
+            batch = []
+            size = 0
+    if batch:
+        yield [verb, batch]

@@ -1,0 +1,179 @@
+"""Brings the held mail of a host's former cluster into its new one. See `Merging`.
+
+Only the records are merged, by the command `merge`. The messages stay where they are, and the other hosts fetch their
+copies as they do for new mail.
+
+Two hosts of a dismantled cluster may both know a message. A recipient who got it through either host counts as having
+it. If the cluster no longer has the record, its audit trail tells what became of the message.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from raftcluster import codec
+from raftcluster.codec import Value
+from raftcluster.internal import limits
+from raftcluster.internal.host import Host
+from raftcluster.internal.merging import BATCH_BYTES
+from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.attachment import Attachment
+from raftcluster.mail.quarantine.copies.records import read_unrecorded
+from raftcluster.mail.quarantine.ids import TIME_BYTES
+from raftcluster.mail.quarantine.machine import (
+    BATCH_MESSAGES,
+    ID_BYTES,
+    NAME,
+    Content,
+    HeldMessage,
+    QuarantineAct,
+    RecordCopy,
+    Release,
+    read_acts,
+    read_page,
+    read_releases,
+)
+from raftcluster.mail.quarantine.proposals import propose
+from raftcluster.mail.quarantine.reasons import is_kept_by_node
+from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.storage.directory import read_file, refusals, sync_directory
+
+_RELEASES_BYTES: Final = 32 * limits.KIB
+"""Size above which the releases of a message lose their texts, so that its copy fits into a command."""
+_INTERRUPTED: Final = "the release was interrupted, and the mail server may have accepted the message"
+
+
+def record_batches(tables: ReadTables, time: int) -> Iterator[Value]:
+    """Yield the unexpired records in `tables`, as lists of `RecordCopy` that fit into a command."""
+    batch: list[Value] = []
+    size = 0
+    for message in _messages(tables, time):
+        releases = _outcomes(read_releases(tables, message))
+        copy = list(RecordCopy(list(message.content), message.seal, message.captured, message.expires, releases))
+        copy_bytes = len(codec.pack(copy))
+        if batch and (len(batch) == BATCH_MESSAGES or size + copy_bytes > BATCH_BYTES):
+            yield batch
+            batch = []
+            size = 0
+        batch.append(copy)
+        size += copy_bytes
+    if batch:
+        yield batch
+
+
+def _messages(tables: ReadTables, time: int) -> Iterator[HeldMessage]:
+    after = b""
+    while True:
+        messages, after = read_page(tables, time, after, BATCH_MESSAGES, limits.MIB)
+        yield from messages
+        if not after:
+            return
+
+
+def _outcomes(releases: Sequence[Release]) -> list[Value]:
+    """Return the releases that have begun. A claim has ended with the node that held it."""
+    begun = [
+        each._replace(state="failed", until=0, detail=_INTERRUPTED) if each.state == "claimed" else each
+        for each in releases
+        if each.state != "held"
+    ]
+    if len(codec.pack([list(each) for each in begun])) > _RELEASES_BYTES:
+        begun = [each._replace(node_id="", node="", author="", detail="") for each in begun]
+    return [list(each) for each in begun]
+
+
+class RecordMerge:
+    """Merges batches of `record_batches` on a running node.
+
+    `folder` has the files of the messages that the node keeps itself, and `store` is its store if the node runs one.
+    """
+
+    def __init__(self, host: Host, attachment: Attachment, folder: Path, store: MessageStore | None) -> None:
+        self._host = host
+        self._attachment = attachment
+        self._folder = folder
+        self._store = store
+
+    def merge(self, batches: Sequence[Value]) -> None:
+        """Merge the batches. Idempotent. Raises `Unavailable`, `OutcomeUnknown` and storage errors."""
+        acts = self._read_outcomes()
+        for batch in batches:
+            copies = [RecordCopy(*each) for each in batch]
+            named = [each.id.hex() for each in copies if each.id in acts]
+            gone = set(self._host.query(NAME, partial(read_unrecorded, named))) if named else set()
+            wanted = []
+            for copy in copies:
+                past = acts[copy.id] if copy.id.hex() in gone else []
+                if any(act.what == "discarded" for act in past):
+                    self._delete_file(copy)
+                else:
+                    wanted.append(_with_deliveries(copy, past))
+            while wanted:
+                expired, taken = propose(self._host, ["merge", [list(each) for each in wanted]])
+                for copy in wanted:
+                    if copy.id in expired:
+                        self._delete_file(copy)
+                wanted = [self._with_new_id(copy) for copy in wanted if copy.id in taken]
+
+    def _read_outcomes(self) -> dict[bytes, list[QuarantineAct]]:
+        """Return the discards and deliveries in the cluster's audit trail, by message id."""
+        outcomes: dict[bytes, list[QuarantineAct]] = {}
+        after = 0
+        while acts := self._host.query(NAME, partial(_read_acts, after), consistency="linearizable"):
+            after = acts[-1].number
+            for act in acts:
+                if act.what in ("discarded", "delivered"):
+                    outcomes.setdefault(act.message, []).append(act)
+        return outcomes
+
+    def _with_new_id(self, copy: RecordCopy) -> RecordCopy:
+        """Return a copy whose id belongs to another message under a new id, which is the same on each attempt."""
+        old = Content(*copy.content)
+        self._attachment.check_seal(HeldMessage(old, copy.seal, copy.captured, copy.expires, 0, 0))
+        digest = hashlib.sha256(codec.pack([old.id, old.envelope, old.digest])).digest()
+        new = old._replace(id=old.id[:TIME_BYTES] + digest[: ID_BYTES - TIME_BYTES])
+        if is_kept_by_node(old):
+            new = new._replace(reference=new.id.hex())
+            self._rename_file(old, new)
+        return copy._replace(content=list(new), seal=new.seal(self._attachment.keys[0]))
+
+    def _rename_file(self, old: Content, new: Content) -> None:
+        file = self._folder / old.reference
+        with refusals(file), suppress(FileNotFoundError):
+            if hashlib.sha256(read_file(file)).digest() == old.digest:  # Otherwise it is the other message's by now.
+                file.rename(self._folder / new.reference)
+                sync_directory(self._folder)
+        if self._store is not None:
+            self._store.look_at(old.reference)
+            self._store.look_at(new.reference)
+
+    def _delete_file(self, copy: RecordCopy) -> None:
+        content = Content(*copy.content)
+        if not is_kept_by_node(content):
+            return
+        if self._store is not None:
+            self._store.remove(content.reference, written_before=math.inf)
+        else:
+            with refusals(self._folder):
+                (self._folder / content.reference).unlink(missing_ok=True)
+
+
+def _with_deliveries(copy: RecordCopy, acts: Sequence[QuarantineAct]) -> RecordCopy:
+    """Add the deliveries that the cluster's audit trail has for a message whose record it has removed."""
+    recipients = len(Content(*copy.content).envelope[-1])
+    delivered = {
+        act.recipient: list(Release(act.recipient, "delivered", since=act.time, deliveries=act.deliveries))
+        for act in acts
+        if act.recipient <= recipients
+    }
+    return copy._replace(releases=list(({each[0]: each for each in copy.releases} | delivered).values()))
+
+
+def _read_acts(after: int, tables: ReadTables, now: int) -> list[QuarantineAct]:
+    return read_acts(tables, after, limits.SCAN_ROWS)
