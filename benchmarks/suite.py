@@ -44,6 +44,8 @@ benchmarks with their own command (`python` is .venv/bin/python):
   python -m benchmarks.observers            what observers cost the leader
   python -m benchmarks.held_copies FOLDER   the memory of a large quarantine
   python -m benchmarks.held_search FOLDER   searches in a large quarantine
+  python -m benchmarks.join_with_data FOLDER
+                                            a join with --keep-data, compared with a backup and a restore
 """
 
 
