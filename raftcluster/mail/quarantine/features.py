@@ -26,6 +26,7 @@ FEATURES: Final = FeatureTable(
             "quarantine command end-hand-over",
             "quarantine command hand-over",
             "quarantine command keep",
+            "quarantine command merge",
         ],
     }
 )

@@ -23,7 +23,7 @@ Commands
     ["hand-over", node id, node name]                                                   -> the time at which it began
     ["end-hand-over", node id, that time, whether it is complete or else canceled]      -> None
     ["keep", node id, ids]                                                              -> None: the first claim wins
-    ["merge", [`RecordCopy`, ...]]                                                      -> [expired ids, taken ids]
+    ["merge", [`RecordCopy`, ...], node name]                                           -> [expired ids, taken ids]
 
 `merge` adds the records of another cluster, with their expiry times. It neither evicts nor refuses for lack of room,
 because their mail has been acknowledged. If a message is already here, it gets the copy's deliveries and the later
@@ -416,7 +416,9 @@ class QuarantineMachine(GatedMachine):
                 _check_origin(node_id=node_id)
                 _keep(tables, node_id, idents)
                 return None
-            case ["merge", list(copies)] if has_safe_defaults():
+            case ["merge", list(copies), node]:
+                _check_origin(node=node)
+                self._check_not_leaving(tables, time, node)
                 return _merge(tables, time, copies)
             case _:
                 raise Rejected("malformed or unknown quarantine command", subject=NAME)

@@ -115,7 +115,7 @@ class RecordMerge:
                 else:
                     wanted.append(_with_deliveries(copy, past))
             while wanted:
-                expired, taken = propose(self._host, ["merge", [list(each) for each in wanted]])
+                expired, taken = propose(self._host, ["merge", [list(each) for each in wanted], self._host.name])
                 for copy in wanted:
                     if copy.id in expired:
                         self._delete_file(copy)
