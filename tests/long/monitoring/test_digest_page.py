@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import os
+from email.utils import parseaddr
 from pathlib import Path
 
 import pytest
@@ -68,8 +69,8 @@ def test_picture_for_the_manual(browser, site, tmp_path):
         ("Carl Meyer <carl@example.net>", "Photos from Saturday"),
         ("Billing <billing@supplier.example>", "Invoice 2041"),
     ):
-        site.hold(subject, ANN, header=f"From: {sender}\r\n".encode())
-    with browser.new_context(viewport={"width": 360, "height": 640}) as context:
+        site.hold(subject, ANN, header=f"From: {sender}\r\n".encode(), sender=parseaddr(sender)[1].encode())
+    with browser.new_context(viewport={"width": 360, "height": 700}) as context:
         page = context.new_page()
         page.goto(site.links.link_for(ANN))
         page.get_by_label("Invoice").check()
