@@ -24,7 +24,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.internal.system.standard_streams import fill_closed_streams
-from raftcluster.internal.system.variables import without_comment
+from raftcluster.internal.system.variables import plain_value, without_comment
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
@@ -343,20 +343,21 @@ def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) ->
 
 
 def _cluster_name(given: str | None, marks: str | None) -> str | None:
-    """Return the value of --name, stripping any trailing comment from its environment variable.
+    """Return the value of --name, stripping any comment or quotes from its environment variable.
 
-    Earlier releases treated the comment as part of the name, so the comment is kept if this host knows a cluster with
-    such a name. Stripping it would change that cluster's name: the members would not admit new hosts, and hosts that
-    lost their data would create a second cluster.
+    Earlier releases treated those as part of the name, so they are kept if this host knows a cluster with such a name.
+    Stripping them would change that cluster's name: the members would not admit new hosts, and hosts that lost their
+    data would create a second cluster.
     """
     from raftcluster.lifecycle.forming.known_clusters import known_clusters  # The other commands do not need it.
 
     is_variable = click.get_current_context().get_parameter_source("name") == ParameterSource.ENVIRONMENT
-    if given is None or not is_variable or without_comment(given) == given:
+    if given is None or not is_variable or plain_value(given) == given:
         return given
-    if any("#" in known and known in given for known in known_clusters(data_directory(), marks)):
+    known = list(known_clusters(data_directory(), marks))
+    if any("#" in name and name in given for name in known):
         return given
-    return without_comment(given)
+    return without_comment(given) if without_comment(given) in known else plain_value(given)
 
 
 def _roster(

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftcluster.extension import Extension
 from raftcluster.internal.arguments import SWITCH_REMEDY, to_switch
-from raftcluster.internal.system.variables import without_comment
+from raftcluster.internal.system.variables import plain_value
 
 PREFIX: Final = "RAFTCLUSTER_"
 _OTHER_SETTINGS: Final = ("DIR", "OPTIONS", "EXTENSION", "FAILPOINT")
@@ -50,7 +50,7 @@ def find_mistakes(environment: Mapping[str, str], options: Collection[str]) -> l
     findings = [f"{variable} is ignored: did you mean {meant}?" for variable, meant in misspellings.items()]
 
     def value_of(name: str) -> str:
-        return without_comment(environment.get(PREFIX + name, "")).strip()
+        return plain_value(environment.get(PREFIX + name, ""))
 
     if value_of("EXTENSION") and to_switch(value_of("EXTENSION")) is None:
         findings.append(f"{PREFIX}EXTENSION is ignored: {SWITCH_REMEDY}.")

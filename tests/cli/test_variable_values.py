@@ -147,6 +147,17 @@ def test_trailing_comment_in_a_variable_is_ignored(
     assert native.is_turned_off()
 
 
+@pytest.mark.parametrize("form", ['"{}"', "'{}'", "{} ", "{}\r", ' "{}"  # checked'])
+def test_quotes_and_spaces_of_a_verbatim_file_are_ignored(form: str, tmp_path: Path) -> None:
+    assert parameters(**{name: form.format(value) for name, value in VALUES.items()}) == parameters(**VALUES)
+    assert cluster_name(tmp_path / "node", name=form.format("mail")) == "mail"
+
+
+def test_existing_cluster_keeps_the_quotes_in_its_name(tmp_path: Path) -> None:
+    raftcluster.init(tmp_path / "node", cluster='"mail"', node="mx1", listen=("127.0.0.1", *free_ports(1)), mail=False)
+    assert cluster_name(tmp_path / "node", name='"mail"') == '"mail"'
+
+
 def test_variable_containing_only_a_comment_is_treated_as_unset() -> None:
     assert parameters(**dict.fromkeys(VALUES, "# later")) == parameters(nameservers="")
 

@@ -1,7 +1,7 @@
-"""Reads environment variables, stripping any trailing comment.
+"""Reads environment variables, as a shell would have read their file.
 
 A shell drops the comment in a line such as `RAFTCLUSTER_WEB=127.0.0.1:9778  # status page`, but systemd's
-EnvironmentFile and Docker's --env-file pass it on as part of the value.
+EnvironmentFile and Docker's --env-file pass it on as part of the value. Docker also passes on quotes and trailing spaces.
 """
 
 from __future__ import annotations
@@ -15,11 +15,20 @@ _COMMENT: Final = re.compile(r"(?:^|\s)#.*|#\s.*")
 
 After a quoted value, systemd drops the spaces before the #, so only the space after it remains.
 """
+_QUOTED: Final = re.compile(r"""\s*(["'])((?:(?!\1).)*)\1\s*(?:#.*)?""")
 
 
 def read_variable(name: str) -> str:
-    """Return the value of an environment variable without its comment, or "" if it is not set."""
-    return without_comment(os.environ.get(name, ""))
+    """Return the `plain_value` of an environment variable, or "" if it is not set."""
+    return plain_value(os.environ.get(name, ""))
+
+
+def plain_value(value: str) -> str:
+    """Strip the comment, quotes and spaces around a variable's value, unless a file or folder has that very name."""
+    if quoted := _QUOTED.fullmatch(value):
+        return quoted[2]
+    value = without_comment(value)
+    return value if os.path.lexists(value.removeprefix("unix:")) else value.strip()
 
 
 def without_comment(value: str) -> str:
