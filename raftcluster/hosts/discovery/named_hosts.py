@@ -1,7 +1,8 @@
 """Parser for hosts that the operator gives as `HOST`, `HOST:PORT` or `USER@HOST:PORT`. No I/O.
 
 HOST is a name or an address, PORT is the cluster port, and USER is the SSH account. An IPv6 address needs brackets if a
-port follows. A file may list any number of hosts per line, separated by spaces or commas, and `#` starts a comment.
+port follows. A file may list any number of hosts per line, separated by spaces, commas or semicolons, and `#` starts a
+comment.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ NAME: Final = "typed"
 HOSTS: Final = 64
 """Maximum number of hosts on a command line or in one file. Well above a cluster's limit of 9 voters."""
 _USER: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@+\\-]*\$?")
-_WORD: Final = re.compile(r'[^\s,"\u200b\ufeff]+')
+_WORD: Final = re.compile(r'[^\s,;"\u200b\ufeff]+')
 
 
 class BadHost(Refusal):
