@@ -1,7 +1,8 @@
 """Importer for triplets in a CSV file: client, sender, recipient, and optionally first, last, passed.
 
 A header line, which may follow a title, can reorder the columns and add others. A triplet without times is treated as
-having just been seen. It counts as passed unless the column `passed` says otherwise.
+having just been seen. It counts as passed unless the column `passed` says otherwise. A date such as 03/01/2027 has the
+order of day and month that the other dates of its file show.
 """
 
 from __future__ import annotations
@@ -42,6 +43,11 @@ _PASSED: Final = {
     **dict.fromkeys(["", *"yes y true t passed pass white whitelisted allowed known verified".split()], True),
     **dict.fromkeys("no n false f grey gray greylisted graylisted waiting pending deferred new".split(), False),
 }
+_DAY_AND_MONTH: Final = re.compile(r"(\d\d?)[/-](\d\d?)[/-](?=\d{4}(?!\d))")
+"""Matches the start of a date that may have either the day or the month first."""
+_DAY_FIRST: Final = r"\1.\2."
+_MONTH_FIRST: Final = r"\2.\1."
+_TIMES: Final = ("first", "last")
 _REMEDY: Final = "specify a file with the columns client, sender, recipient, and optionally first, last, passed"
 
 
@@ -64,6 +70,8 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
     delimiter = ""
     skipped = len(found.skipped)
     has_more = False
+    orders: set[str] = set()
+    ambiguous: dict[int, dict[str, str]] = {}
     for number, line in enumerate(lines, 1):
         if not line.strip(" \t,;\n") or line.lstrip().startswith(("#", "sep=")):
             continue
@@ -81,17 +89,43 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
                 if others := [cell or "(no title)" for cell, name in zip(cells, columns, strict=True) if not name]:
                     found.notes.append(f"{source}: these columns were ignored: {', '.join(others):.300}.")
                 continue
-            found.triplets.append(_triplet(dict(zip(columns or _TITLES, cells, strict=False))))
+            row = dict(zip(columns or _TITLES, cells, strict=False))
+            readings = [_possible_orders(row.get(name, "")) for name in _TIMES]
+            if any(len(each) > 1 for each in readings):
+                _triplet(_with_order(row, _DAY_FIRST))  # Any other fault is reported now.
+                ambiguous[number] = row
+            else:
+                found.triplets.append(_triplet(row))
+            orders.update(each[0] for each in readings if len(each) == 1)
             columns = columns or list(_TITLES)
             has_more = has_more or any(cells[len(columns) :])
         except (*ROW_ERRORS, csv.Error) as error:
             found.skip_row(f"{source} line {number}", error)
-            if found.unnamed and not found.triplets:
+            if found.unnamed and not found.triplets and not ambiguous:
                 return
+    for number, row in ambiguous.items():
+        try:
+            found.triplets.append(_triplet(_with_order(row, *orders) if len(orders) == 1 else row))
+        except ROW_ERRORS as error:
+            found.skip_row(f"{source} line {number}", error)
     if has_more:
         found.notes.append(
             f"{source}: cells after column {len(columns)} were ignored; a header line names the columns."
         )
+
+
+def _possible_orders(time: str) -> list[str]:
+    """Return the orders of day and month in which a time can be read, or [] if the order makes no difference."""
+    date = _DAY_AND_MONTH.match(time)
+    if date is None or int(date[1]) == int(date[2]):
+        return []
+    return [order for order, month in ((_DAY_FIRST, date[2]), (_MONTH_FIRST, date[1])) if int(month) <= 12]
+
+
+def _with_order(row: dict[str, str], order: str) -> dict[str, str]:
+    """Rewrite the ambiguous dates of a row with dots, with which the day comes first."""
+    names = [name for name in _TIMES if len(_possible_orders(row.get(name, ""))) > 1]
+    return row | {name: _DAY_AND_MONTH.sub(order, row[name], count=1) for name in names}
 
 
 def _header(cells: list[str], delimiter: str) -> list[str]:
