@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from heapq import merge
@@ -35,7 +36,7 @@ from raftcluster.lifecycle.backup.file import Summary, save_and_verify
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables
-from raftcluster.membership.api import Members, Tokens, administer
+from raftcluster.membership.api import PING_TIMEOUT, POLL_INTERVAL, Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.node.arbiter import ARBITER
@@ -396,6 +397,9 @@ class CoreNodeApi(Closing):
             raise try_again(Rejected.code, text, subject=str(node), remedy="wait until it has caught up")
         if len(voters) == 1:
             raise Rejected("there is no other voter", subject=self.name, remedy="add a member first")
+        if target is not None and self._is_silent(target):
+            text = f"{node} does not answer, so leadership was not moved"
+            raise Unavailable(text, subject=str(node), remedy="check `raftcluster status`, and try again")
         administer(self._runtime, ["transfer", target or ""], author, reason)
         with committed("the request to transfer leadership"):
             if leader := self._leader_view.transfer(before, target, deadline):
@@ -408,6 +412,15 @@ class CoreNodeApi(Closing):
             subject=str(node or "cluster"),
             remedy="check `raftcluster status`, and try again",
         )
+
+    def _is_silent(self, member: str) -> bool:
+        """Return True if `member` is linked but answers no ping. A transfer to it would stop all writes for a while."""
+        since = time.monotonic()
+        while self._runtime.call(lambda _: member in self._mesh.probe(since)):
+            if time.monotonic() - since >= PING_TIMEOUT:
+                return True
+            time.sleep(POLL_INTERVAL)
+        return False
 
     def status(self) -> NodeStatus:
         """Return this node's view of itself and of the cluster, as plain values. This needs no quorum.

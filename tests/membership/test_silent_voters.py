@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster import Node
-from raftcluster.errors import TryAgain
+from raftcluster.errors import TryAgain, Unavailable
 from raftcluster.membership.state.tables import ClusterView
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import NEVER_SECONDS, eventually
@@ -89,3 +89,13 @@ def test_removal_does_not_wait_for_a_silent_voter_that_it_does_not_need(
         with silence(silent):
             leader.members.remove(leaving.name, wait_s=SECONDS, force=True)
             leader.config.set("accepted", 1)
+
+
+def test_leadership_is_not_transferred_to_a_silent_voter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with three_voters(tmp_path) as (leader, follower, silent):
+        monkeypatch.setattr("raftcluster.node.api.PING_TIMEOUT", 0.1)
+        with silence(silent):
+            for asked in (leader, follower):
+                with pytest.raises(Unavailable, match=f"{silent.name} does not answer"):
+                    asked.transfer(silent.name)
+                assert not leader._runtime.call(lambda replica: replica.leadership.is_transferring)
