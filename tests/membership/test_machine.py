@@ -157,6 +157,23 @@ def test_number_of_stored_invitations_is_limited() -> None:
     assert [token.token_id for token in ClusterTables(log.rows).invitations()] == ["tx"]
 
 
+def test_dead_invitations_make_room_for_new_ones() -> None:
+    def invite(token_id: str, life_s: int = 600) -> None:
+        log.apply("invite", token_id, b"k" * 32, "mx2.example.org", life_s, [])
+
+    log = founded()
+    invite("expired", 1)
+    for number in range(MAX_INVITATIONS - 1):
+        invite(f"t{number:04}")
+    log.apply("revoke", "t0007")
+    log.time += 2_000
+    for new, dropped in (("first", "expired"), ("second", "t0007")):
+        before = {token.token_id for token in ClusterTables(log.rows).invitations()}
+        invite(new)
+        assert before ^ {token.token_id for token in ClusterTables(log.rows).invitations()} == {new, dropped}
+    assert log.refused("invite", "third", b"k" * 32, "mx2.example.org", 60, []) == "too-many-tokens"
+
+
 def test_new_voter_cannot_be_removed_during_certificate_rotation() -> None:
     """In the simulation members/28, the chain was left with two voters, one removed, which blocked all rotations."""
     log = voter_and_learner()

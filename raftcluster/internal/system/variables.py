@@ -1,7 +1,7 @@
 """Reads environment variables, as a shell would have read their file.
 
 A shell drops the comment in a line such as `RAFTCLUSTER_WEB=127.0.0.1:9778  # status page`, but systemd's
-EnvironmentFile and Docker's --env-file pass it on as part of the value. Docker also passes on quotes and trailing spaces.
+EnvironmentFile and Docker's --env-file pass it on as part of the value. Docker also keeps quotes and spaces.
 """
 
 from __future__ import annotations

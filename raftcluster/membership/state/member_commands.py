@@ -7,6 +7,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
+from raftcluster.internal.machines.confinement import has_safe_defaults
 from raftcluster.membership.state.features import report
 from raftcluster.membership.state.product import end_renaming
 from raftcluster.membership.state.records import Invitation, product_name, rejected
@@ -67,6 +68,11 @@ def store_invitation(
             tables.delete(TOKENS, token.token_id.encode())
         else:
             kept += 1
+    if has_safe_defaults() and kept >= MAX_INVITATIONS:
+        dead = [token for token in tables.invitations() if token.is_dead(time)]
+        if dead:
+            tables.delete(TOKENS, min(dead, key=lambda token: token.expires).token_id.encode())
+            kept -= 1
     if kept >= MAX_INVITATIONS:
         raise rejected(
             "too-many-tokens",

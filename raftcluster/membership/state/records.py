@@ -102,6 +102,10 @@ class Invitation(TableRow):
     addresses: Sequence[str]
     """The host's addresses that the members' firewall rules admit. If empty, the host's name is resolved instead."""
 
+    def is_dead(self, time: int) -> bool:
+        """Return True if no host has joined with this token, and none can any more. So no joiner will ask again."""
+        return self.used_by is None and (self.revoked or self.expires < time)
+
 
 @dataclass(frozen=True, slots=True)
 class Generation(TableRow):
