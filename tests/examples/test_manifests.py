@@ -23,7 +23,7 @@ def schema_errors(manifests: Manifests) -> list[str]:
 
     errors = []
     for version in (OLDEST_VERSION, utils.latest_version()):
-        for document in manifests.documents:
+        for document in [*manifests.documents, manifests.repair_pod]:
             try:
                 utils.validate(document, version, strict=True)
             except utils.ValidationError as error:
@@ -34,6 +34,12 @@ def schema_errors(manifests: Manifests) -> list[str]:
 def test_manifests_fit_the_schema(manifests: Manifests) -> None:
     assert len(manifests.documents) == 5
     assert schema_errors(manifests) == []
+
+
+def test_repair_pod_has_the_image_and_the_user_of_the_nodes(manifests: Manifests) -> None:
+    spec = manifests.repair_pod["spec"]
+    assert spec["containers"][0]["image"] == manifests.container["image"]
+    assert spec["securityContext"] == manifests.stateful_set["template"]["spec"]["securityContext"]
 
 
 def test_unknown_field_fails_in_each_manifest(manifests: Manifests) -> None:

@@ -24,6 +24,7 @@ class Manifests:
         import yaml  # It is installed only after the tests have been collected.
 
         self.documents = list(yaml.safe_load_all((FOLDER / "kubernetes.yaml").read_text()))
+        self.repair_pod = yaml.safe_load((FOLDER / "repair-pod.yaml").read_text())
         self.name = "raftcluster"
         self.stateful_set = self.spec("StatefulSet", self.name)
         self.headless = self.spec("Service", self.stateful_set["serviceName"])

@@ -87,10 +87,10 @@ class Probe:
 class Pod:
     """A pod, and the kubelet's work for it, which `run` does on a thread of its own."""
 
-    def __init__(self, cluster: Kubernetes, name: str, number: int) -> None:
+    def __init__(self, cluster: Kubernetes, name: str, number: int, template: Any) -> None:
         self.hosts, self.name, self._number, self._cluster = cluster.hosts, name, number, cluster
         self.address = self.hosts.address(number)
-        self.template = copy.deepcopy(cluster.manifests.stateful_set["template"])
+        self.template = copy.deepcopy(template)
         self._spec = self.template["spec"]
         (self.container,) = self._spec["containers"]
         self._folder = cluster.folder / f"pod{number}-{name}"
@@ -112,6 +112,11 @@ class Pod:
     def is_ready(self, for_seconds: float = 0) -> bool:
         return not self.deleted.is_set() and self.ready_since + for_seconds <= time.monotonic()
 
+    def has_started(self) -> bool:
+        with suppress(psutil.NoSuchProcess):
+            return self._child is not None and self.execute("test", "-d", "/data").returncode == 0
+        return False
+
     def execute(self, *command: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
         """Do as `kubectl exec` does."""
         enter = ["nsenter", "--target", str(self._first_process().pid), "--all", "--root", "--wd"]
@@ -121,10 +126,9 @@ class Pod:
     def run(self) -> None:
         script = self._prepare_root()
         isolated = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "sh", "-ec", script, "sh"]
+        command = self.container.get("command", [COMMAND, "serve"])
         while True:
-            self._child = self.hosts.start(
-                self._number, self.name, [*isolated, *self._as_user(), COMMAND, "serve"], self.log
-            )
+            self._child = self.hosts.start(self._number, self.name, [*isolated, *self._as_user(), *command], self.log)
             self._watch(self._child)
             self.ready_since = math.inf
             self.exits.append(self._stop(self._child))
@@ -135,6 +139,9 @@ class Pod:
 
     def _watch(self, child: Child) -> None:
         """Probe the container until it has ended or has to be stopped."""
+        if "startupProbe" not in self.container:
+            self.deleted.wait()
+            return
         startup, liveness, readiness = (Probe(self, f"{kind}Probe") for kind in ("startup", "liveness", "readiness"))
         while child.process.poll() is None and False not in (startup.passes, liveness.passes):
             if self.deleted.wait(TICK_SECONDS):
@@ -163,7 +170,7 @@ class Pod:
         security = self._spec["securityContext"]
         variables = {"PATH": f"{Path(COMMAND).parent}:/usr/bin:/bin", **image_variables()}
         fields = {"metadata.name": self.name}
-        for each in self.container["env"]:
+        for each in self.container.get("env", []):
             variables[each["name"]] = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
         return [
             *("setpriv", f"--reuid={security['runAsUser']}", f"--regid={security['runAsGroup']}"),
@@ -204,6 +211,8 @@ class Pod:
         """
         own = next((each for each in self._spec["volumes"] if each["name"] == name), None)
         folder = self._folder / name if own else self._cluster.claims / f"{name}-{self.name}"
+        if own and "persistentVolumeClaim" in own:
+            folder = self._cluster.claims / own["persistentVolumeClaim"]["claimName"]
         folder.mkdir(parents=True, exist_ok=True)
         added = 0o660
         if own and "secret" in own:
@@ -266,6 +275,17 @@ class Kubernetes:
 
         self.wait(is_complete, "the rollout is complete")
 
+    def start_pod(self, name: str, template: Any) -> Pod:
+        pod = Pod(self, name, self.hosts.numbers[len(self.history) + 1], template)
+        self.history.append(pod)
+        self._tasks.append(self._threads.submit(pod.run))
+        return pod
+
+    def scale(self, replicas: int) -> None:
+        """Do as `kubectl scale` does, and wait until there are that many pods."""
+        self.manifests.stateful_set["replicas"] = replicas
+        self.wait(lambda: len(self.pods) == replicas, f"there are {replicas} pods")
+
     def empty_dns_cache(self) -> None:
         """Set up the worst case: an address that is looked up just before it changes stays for the full time."""
         self._cache.process.send_signal(signal.SIGHUP)
@@ -283,10 +303,7 @@ class Kubernetes:
         settling = spec.get("minReadySeconds", 0) if is_ordered else 0
         for ordinal in range(spec["replicas"]):
             if ordinal not in self.pods:
-                pod = Pod(self, f"{self.manifests.name}-{ordinal}", self.hosts.numbers[len(self.history) + 1])
-                self.history.append(pod)
-                self.pods = {**self.pods, ordinal: pod}
-                self._tasks.append(self._threads.submit(pod.run))
+                self.pods = {**self.pods, ordinal: self.start_pod(f"{self.manifests.name}-{ordinal}", spec["template"])}
             if is_ordered and not self.pods[ordinal].is_ready(settling):
                 return
         for ordinal, pod in sorted(self.pods.items(), reverse=True):

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import re
+import shlex
+import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.containers.kubernetes import CLIENT, SERVICE_ADDRESS, Kubernetes, kubernetes
+from tests.e2e.containers.kubernetes import CLIENT, SERVICE_ADDRESS, Kubernetes, Pod, kubernetes
 from tests.e2e.containers.mail_flow import all_mail_is_checked, offer_new_mail
 from tests.e2e.containers.page import printed
 from tests.e2e.daemons.postfix import Postfix, SystemLog
@@ -55,3 +58,60 @@ def test_no_mail_passes_unchecked_in_a_rollout(system_log: SystemLog, tmp_path: 
         assert keys
         assert [key for key in keys if key.stat().st_mode & 0o077] == []
         cluster.wait(lambda: cluster.pods[0].execute("raftcluster", "health").returncode == 0, "no alarm is left", 120)
+
+
+def output_of(pod: Pod, command: str, stdin: bytes = b"") -> bytes:
+    done = pod.execute(*shlex.split(command), stdin=stdin)
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stdout
+
+
+def in_pod(heading: str, containing: str) -> str:
+    """Return the command that the manual has `kubectl exec` run, without its redirection."""
+    (line,) = (each for each in printed(heading, containing).splitlines() if containing in each)
+    return line.partition(" -- ")[2].partition(" < ")[0]
+
+
+def start_with_a_setting(cluster: Kubernetes) -> None:
+    cluster.wait_for_rollout()
+    output_of(cluster.pods[0], "raftcluster config set product/threshold 6.5")
+
+
+def assert_all_pods_vote_and_have_the_setting(cluster: Kubernetes) -> None:
+    cluster.scale(3)
+    cluster.wait_for_rollout()
+    for pod in cluster.pods.values():
+        assert output_of(pod, "raftcluster config get product/threshold").strip() == b"6.5"
+    first = cluster.pods[0]
+    cluster.wait(lambda: len(json.loads(output_of(first, "raftcluster status --json"))["voters"]) == 3, "all pods vote")
+    cluster.wait(lambda: first.execute("raftcluster", "health").returncode == 0, "no alarm is left", 120)
+
+
+def test_backup_is_restored_into_pods_without_data(tmp_path: Path) -> None:
+    with kubernetes(tmp_path, Manifests(), pods=6) as cluster:
+        start_with_a_setting(cluster)
+        backup = output_of(cluster.pods[0], "raftcluster backup -")
+
+        cluster.scale(0)
+        shutil.rmtree(cluster.claims)
+        cluster.scale(1)
+        cluster.wait(lambda: (cluster.claims / "data-raftcluster-0/node/control.sock").exists(), "the first pod waits")
+        output_of(cluster.pods[0], in_pod("Restore the pods", "raftcluster restore"), backup)
+        assert_all_pods_vote_and_have_the_setting(cluster)
+
+
+def test_only_surviving_pod_is_recovered(tmp_path: Path) -> None:
+    heading = "Recover the pods from a lost majority"
+    with kubernetes(tmp_path, Manifests(), pods=7) as cluster:
+        start_with_a_setting(cluster)
+
+        cluster.scale(0)
+        repair = cluster.start_pod("raftcluster-repair", cluster.manifests.repair_pod)
+        cluster.wait(repair.has_started, "the pod for the repair runs")
+        output_of(repair, in_pod(heading, "recover --preview"))
+        output_of(repair, in_pod(heading, "recover --confirm"))
+        repair.deleted.set()
+        cluster.wait(lambda: repair.is_gone, "the pod for the repair is gone")
+        for claim in printed(heading, "delete pvc").partition("delete pvc")[2].split():
+            shutil.rmtree(cluster.claims / claim)
+        assert_all_pods_vote_and_have_the_setting(cluster)
