@@ -31,7 +31,7 @@ def test_omitting_the_host_list_is_a_usage_error(verb: str) -> None:
 @pytest.mark.parametrize("verb", ["add", "preflight"])
 def test_malformed_hostname_is_rejected_in_arguments_files_and_stdin(verb: str, tmp_path: Path) -> None:
     file = tmp_path / "hosts.txt"
-    file.write_text("# none\n\nmx2;reboot\n")
+    file.write_text("# none\n\nmx2|reboot\n")
     for words, given in ((["mx2;reboot"], ""), (["--from", str(file)], ""), (["-"], file.read_text())):
         result = run(verb, *words, "--json", given=given)
         assert (result.exit_code, json.loads(result.stdout)["error"]["code"]) == (4, "bad-host")

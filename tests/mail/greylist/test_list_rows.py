@@ -95,6 +95,7 @@ def test_action_keyword_can_be_followed_by_a_comma_or_semicolon(row):
         ("client", ["a.example OK", "b.example OK"]),
         ("client", ["a.example", "greylisting breaks them"]),
         ("client", ["a.example", "spam REJECT"]),
+        ("client", ["a.example", "ｇｒｅｙｌｉｓｔ"]),
         ("client", ["192.0.2.0", "255.255.255.0", "Partner"]),
         ("client", ["198.51.100.0", "24", "Partner"]),
         ("client", ["198.51.100.0", "Partner", "/24"]),
@@ -135,6 +136,11 @@ def test_line_with_a_plain_comment_is_taken(cells, separator):
 @pytest.mark.parametrize("gap", ["\t", "\t\t", " \t "])
 def test_other_action_of_a_postfix_table_is_no_comment(gap, action):
     assert reported_and_parsed(f"a.example{gap}{action}") == ([1], {})
+
+
+@pytest.mark.parametrize("separator", ",;\t")
+def test_empty_row_is_ignored(separator):
+    assert reported_and_parsed(f"a.example\n{separator * 2}\n") == ([], {"a.example": "allow"})
 
 
 def test_aligned_postfix_table_is_read_without_a_warning():

@@ -222,7 +222,7 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
     pending = ""
     for number, line in enumerate((text if text.isascii() else _INVISIBLE.sub("", text)).split("\n"), 1):
         stripped = line.strip()
-        if not stripped or stripped[0] in "#;":
+        if not stripped.strip(",") or stripped[0] in "#;":  # A spreadsheet writes an empty row as its separators.
             continue
         if pending and line[0].isspace() and _CONTINUATION.match(line):
             pending = f"{pending[:_CONTINUED_CHARACTERS].partition('#')[0]} {stripped}"

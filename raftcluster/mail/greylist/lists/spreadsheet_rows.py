@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import csv
 import re
+import unicodedata
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -76,7 +77,7 @@ class Row(NamedTuple):
             return f"{self.pattern!r:.40} may be a title or a row number, as it is no whole address, domain or network"
         contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
         for note in notes:
-            if contradiction.match(note) or _POSTFIX_ACTION.search(note):
+            if contradiction.match(unicodedata.normalize("NFKC", note)) or _POSTFIX_ACTION.search(note):
                 return f"{note!r:.40} may be an action"
         if notes and self.separator == "\t" and not has_action and _OTHER_POSTFIX_ACTION.match(notes[0]):
             return f"{notes[0]!r:.40} may be an action of Postfix"
