@@ -61,14 +61,14 @@ def check_matches_mail(kind: str, pattern: str) -> None:
         raise Rejected(f"{kind} {pattern!r:.80} {mistake.problem}", subject=kind, remedy=mistake.remedy)
 
 
-class Mistake(NamedTuple):
+class PatternMistake(NamedTuple):
     """Why a pattern matches no ordinary mail, and what to write instead."""
 
     problem: str
     remedy: str
 
 
-def find_mistake(kind: str, pattern: str) -> Mistake | None:
+def find_mistake(kind: str, pattern: str) -> PatternMistake | None:
     """Return the mistake in a pattern in normal form that has a character that no ordinary address or name has."""
     if kind == rules.CLIENT or pattern == "<>" or rules.is_expression(pattern):
         return None
@@ -87,7 +87,7 @@ def find_mistake(kind: str, pattern: str) -> Mistake | None:
         remedy = f"write the regular expression /^{escaped.replace('*', '.*')}{'$' if domain else ''}/"
     else:
         remedy = f"write one plain {'address' if at else 'domain'}, or a regular expression as /.../"
-    return Mistake(f"matches no ordinary mail, because {found[0]!r} is taken literally", remedy)
+    return PatternMistake(f"matches no ordinary mail, because {found[0]!r} is taken literally", remedy)
 
 
 def to_ascii(text: str) -> str:
