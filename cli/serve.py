@@ -278,8 +278,6 @@ def serve(
     signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
     if not service.form():
         return
-    if listen or advertise:
-        raftcluster.readdress(data_directory(), listen, advertise, check=True)
     if wants_firewall is not None:
         try:
             raftcluster.set_firewall(data_directory(), wants_firewall, progress=log.warning)
@@ -288,6 +286,8 @@ def serve(
                 raise
             # Earlier releases ignored this value, so a host that cannot use nftables must still start with it.
             log.warning("RAFTCLUSTER_NO_FIREWALL asks for the firewall, which cannot be turned on: %s", error)
+    if listen or advertise:  # This comes second, because the new address may need the firewall.
+        raftcluster.readdress(data_directory(), listen, advertise, check=True)
     while True:
         with service:
             if line := service.postfix_line:

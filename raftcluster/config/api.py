@@ -642,7 +642,8 @@ class Config:
 
         Args:
             prefix: Deliver only changes to keys with this prefix.
-            since: Deliver the changes after this revision. By default, only future changes are delivered.
+            since: Deliver the changes after this revision. By default, only future changes are delivered. The
+                changes of a transaction share a revision, so to resume in the middle of one, pass its revision minus 1.
 
         Returns:
             An iterator that delivers each change once, in order. It blocks until the next change, and stops when it or

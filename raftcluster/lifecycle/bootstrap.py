@@ -19,6 +19,7 @@ from raftcluster.hosts.remote.facts import realm_of
 from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.arguments import is_address, plain_name, to_address
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import is_dir
@@ -34,7 +35,7 @@ from raftcluster.membership.changes.address_change import is_wildcard, listening
 from raftcluster.membership.joining import creation
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.join import Joined, JoinRequestFile, Offer
-from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.joining.node_record import NO_TABLE_YET, WANTS_FIREWALL, has_mail
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.migration import Migration
@@ -59,7 +60,7 @@ def init(
     firewall: bool = True,
     reason: str = "",
     author: str = "",
-    progress: Callable[[str], None] = lambda text: None,
+    progress: Callable[[str], None] = log_progress,
 ) -> str:
     """Create a cluster, with `path` as the data directory of its first node.
 
@@ -114,7 +115,7 @@ def init(
         reason=reason,
         author=author,
     )
-    if before is not None and Nft().node_tables(listen[1]):
+    if before and Nft().node_tables(listen[1]):
         progress(
             f"warning: a node has used port {listen[1]} of this host before, and this is a new cluster. "
             f"To return to that node's cluster instead, run {reuse_command(path)}, "
@@ -144,7 +145,7 @@ def join(
     arbiter: bool = False,
     keep_data: bool = False,
     reason: str = "",
-    progress: Callable[[str], None] = lambda text: None,
+    progress: Callable[[str], None] = log_progress,
 ) -> Joined:
     """Join a cluster, with `path` as the data directory of the new member.
 
@@ -268,7 +269,7 @@ def request_certificate(
     keep_data: bool = False,
     realm: str | None = None,
     firewall: bool = True,
-    progress: Callable[[str], None] = lambda text: None,
+    progress: Callable[[str], None] = log_progress,
 ) -> JoinRequestFile:
     """Write a request to join a cluster, for a host that cannot connect to a member yet.
 
@@ -412,9 +413,16 @@ def check_volume(path: str | os.PathLike[str], listen: Address) -> None:
 def firewall_record(listen: Address, firewall: bool, progress: Callable[[str], None]) -> Mapping[str, Any] | None:
     """Return a record, for node.json, of the firewall rules as they are before the node is created.
 
-    Returns None if the node uses no firewall table or listens on loopback. Raises the same errors as `Nft`.
+    Returns None if no table is wanted, and `NO_TABLE_YET` on loopback. Raises the same errors as `Nft`.
     """
-    return Nft().prepare(listen[1], progress) if firewall and not is_loopback(listen[0]) else None
+    if not firewall:
+        return None
+    return NO_TABLE_YET if is_loopback(listen[0]) else Nft().prepare(listen[1], progress)
+
+
+def wants_firewall(node: Mapping[str, Any]) -> bool:
+    """Return the administrator's choice from a node.json. On loopback, 1.0 did not store it, so the default applies."""
+    return bool(node.get(WANTS_FIREWALL, node.get("firewall") or is_loopback(node["listen"][0])))
 
 
 def is_loopback(host: str) -> bool:

@@ -9,7 +9,9 @@ from typing import Final
 
 from raftcluster.errors import Refusal
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.lifecycle.bootstrap import firewall_record
+from raftcluster.internal.reporting.progress_log import log_progress
+from raftcluster.lifecycle.bootstrap import firewall_record, wants_firewall
+from raftcluster.membership.joining.node_record import firewall_fields
 from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.storage.directory import DataDirectory
 
@@ -17,9 +19,11 @@ _REMEDY: Final = "turn it off once with nftables installed, as root or with CAP_
 
 
 def set_firewall(
-    path: str | os.PathLike[str], firewall: bool, *, progress: Callable[[str], None] = lambda text: None
+    path: str | os.PathLike[str], firewall: bool, *, progress: Callable[[str], None] = log_progress
 ) -> None:
     """Turn the nftables table of a stopped node on or off. The choice is persistent.
+
+    A node on loopback gets its table once `readdress` gives it another address.
 
     If the table cannot be deleted, the firewall stays on, and the node raises the `firewall` alarm for as long as it
     cannot use nft. Turning it off regardless would leave a table behind that silently locks out new members.
@@ -37,16 +41,15 @@ def set_firewall(
         return
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
-        if bool(node.get("firewall")) == firewall:
+        if bool(node.get("firewall")) == firewall == wants_firewall(node):
             return
         host, port = node["listen"]
-        if not firewall:
+        if node.get("firewall") and not firewall:
             try:
                 Nft().remove_table(node["node_id"], port, before={})
             except Refusal as error:
-                progress(f"the firewall stays on, because its table cannot be deleted: {error.message} ({_REMEDY})")
+                progress(
+                    f"warning: the firewall stays on, because its table cannot be deleted: {error.message} ({_REMEDY})"
+                )
                 return
-        before = firewall_record((host, port), firewall, progress)
-        if firewall and before is None:
-            progress(f"the firewall stays off, because the node listens on {host}, which other hosts cannot reach")
-        directory.write_node({**node, "firewall": before is not None, "before": dict(before or {})})
+        directory.write_node({**node, **firewall_fields(firewall_record((host, port), firewall, progress))})

@@ -39,20 +39,21 @@ from raftcluster.errors import (
 )
 from raftcluster.internal.arguments import plain_name, to_address
 from raftcluster.internal.error_classes import REFUSALS, try_again
+from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.internal.reporting.steps import Step
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
-from raftcluster.lifecycle.bootstrap import make_offer
+from raftcluster.lifecycle.bootstrap import make_offer, wants_firewall
 from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.join import FormerMember, join
-from raftcluster.membership.joining.node_record import JOINED_WITH, REJOINED, has_mail
+from raftcluster.membership.joining.node_record import JOINED_WITH, NO_TABLE_YET, REJOINED, has_mail
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.confirmation import confirm_join, invitation_remedy, is_confirmed_member
 from raftcluster.membership.reporting.stored_situation import stored_step
@@ -119,7 +120,7 @@ def rejoin(
     extensions: GivenExtensions = (),
     features: Sequence[str] = (),
     reason: str = "",
-    progress: Callable[[str], None] = lambda text: None,
+    progress: Callable[[str], None] = log_progress,
 ) -> Rejoined:
     """Replace the stopped member in `path` with a new member. Use this when the member's data must no longer be used.
 
@@ -181,7 +182,7 @@ def rejoin(
                 product=product or old["product"],
                 offer=offer,
                 realm=old["realm"],
-                firewall=old["before"] if old.get("firewall") else None,
+                firewall=old["before"] if old.get("firewall") else NO_TABLE_YET if wants_firewall(old) else None,
                 reason=reason,
                 progress=progress,
             )

@@ -24,8 +24,8 @@ from raftcluster.consensus.ports import Bounds
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import failpoints
+from raftcluster.lifecycle.readdress import readdress
 from raftcluster.machine import ReadTables
-from raftcluster.membership.changes.address_change import readdress
 from tests.chaos.clients import CLIENTS, Client, ObjectUser, epoch
 from tests.chaos.ledger import NAME as LEDGER
 from tests.chaos.ledger import PAGE, Ledger, read_page

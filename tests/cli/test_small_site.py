@@ -134,6 +134,7 @@ def test_unusable_listen_address_is_not_persisted(data: Path, monkeypatch: pytes
 
 
 def test_wildcard_address_is_not_advertised(data: Path) -> None:
+    raftcluster.set_firewall(data, False)
     raftcluster.readdress(data, "0.0.0.0:9778")
     assert json.loads((data / "node.json").read_text())["advertise"] == ["127.0.0.1", 9778]
 

@@ -193,6 +193,8 @@ def test_voter_left_out_of_a_recovery_stays_read_only_after_a_restart(split: Clu
     eventually(lambda: "mx1 was recovered after mx0" in earlier.status()["alarms"].get("other-cluster", ""))
     with pytest.raises(Unavailable, match="accepts no changes, because mx1 was recovered"):
         earlier.config.set("split", 1)
+    eventually(lambda: raftcluster.NodeHealth.from_status(earlier.status()).level == "critical")
+    assert "yielding" not in kept.status()["alarms"]
     assert "ssh mx1 raftcluster invite mx0" in eventually(lambda: earlier.status()["next_step"])["command"]
     assert "mx0 should be a member" in eventually(lambda: kept.status()["alarms"].get("other-cluster"))
     assert rejoin_cluster_of(split, 0, kept).quarantine.headers(held.name) == [("Subject", "late")]

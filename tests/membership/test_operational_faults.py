@@ -17,7 +17,7 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.errors import Excluded, OutcomeUnknown, Rejected, StorageRefusal, Unavailable
-from raftcluster.membership.changes.address_change import readdress
+from raftcluster.lifecycle.readdress import readdress
 from raftcluster.membership.joining import admission
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView

@@ -31,6 +31,7 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, path_within
 from raftcluster.internal.system.launcher import Launcher, lock_holder, reuse_command
@@ -104,7 +105,7 @@ def restore(
     today: str | None = None,
     reason: str = "",
     author: str = "",
-    progress: Callable[[str], None] = lambda text: None,
+    progress: Callable[[str], None] = log_progress,
 ) -> Restored:
     """Create a new single-node cluster from the state in a backup.
 

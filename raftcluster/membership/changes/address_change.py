@@ -9,7 +9,6 @@ node.json has `"announce": true` until the cluster has recorded the address from
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -18,7 +17,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
-from raftcluster.internal.arguments import is_address, to_address
+from raftcluster.internal.arguments import is_address
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_logger
@@ -41,59 +40,6 @@ ANSWER_TIMEOUT: Final = 5.0
 PROPOSE_TIMEOUT: Final = 2.0
 """Timeout in seconds for committing a new address."""
 REASON: Final = "it was started at another address"
-
-
-def readdress(
-    path: str | os.PathLike[str],
-    listen: Address | str | None = None,
-    advertise: Address | str | None = None,
-    *,
-    check: bool = False,
-) -> None:
-    """Change the addresses of a stopped node. On its next start, the node uses them and notifies the cluster.
-
-    Args:
-        path: The node's data directory.
-        listen: The new address to listen on, as `(host, port)` or `"host:port"`. None leaves it unchanged.
-        advertise: The new address at which the other members reach the node. None leaves it unchanged, unless it was
-            equal to the listening address. In that case it follows `listen`, or only the port of `listen` if that is a
-            wildcard address.
-        check: If true, store a change only if this host can listen on the address right now.
-
-    Raises:
-        Rejected: An address is invalid.
-        StorageRefusal: The directory is in use by a node, or is not a data directory.
-        AddressInUse, MissingPrivilege: `check` is set, and this host cannot listen on the address.
-    """
-    with DataDirectory.open(path) as directory:
-        node = directory.read_node()
-        old_listen = _address(node["listen"])
-        old_advertise = _address(node["advertise"])
-        new_listen = to_address(listen or old_listen, "listen")
-        default_advertise = _default_advertise(old_listen, old_advertise, new_listen)
-        new_advertise = to_address(advertise or default_advertise, "advertise")
-        check_address(*new_listen)
-        check_address(*new_advertise)
-        new_listen = listening_for(new_listen, new_advertise[0])
-        if new_listen == old_listen and new_advertise == old_advertise:
-            return
-        if check:
-            sockets.listen(new_listen).close()
-        # An earlier change that the cluster has not recorded yet still has to be announced.
-        announce = node.get("announce", False) or new_advertise != old_advertise
-        changes = {"listen": list(new_listen), "advertise": list(new_advertise), "announce": announce}
-        directory.write_node({**node, **changes})
-
-
-def _default_advertise(old_listen: Address, old_advertise: Address, new_listen: Address) -> Address:
-    """Return the default address to advertise. It follows the listening address if the two were equal before."""
-    if old_advertise != old_listen:
-        return old_advertise
-    host, port = new_listen
-    if is_wildcard(host):
-        # A wildcard cannot be advertised, so only the port follows.
-        return old_advertise[0], port
-    return new_listen
 
 
 def listening_for(listen: Address, advertised_host: str) -> Address:

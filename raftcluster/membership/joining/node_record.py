@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Any, Final
 
 from raftcluster.membership.state.records import ClusterFacts
@@ -21,6 +22,13 @@ TWO_HOSTS: Final = "two_hosts"
 """Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
 LEFT: Final = "left"
 """Field of node.json after leaving a cluster with the data: the "event_id", and the other "members" by name."""
+WANTS_FIREWALL: Final = "wants_firewall"
+"""Field of node.json with the administrator's choice. The field `firewall` says whether the node has a table.
+
+They differ for a node that has only ever listened on loopback. A directory of 1.0 does not have the choice.
+"""
+NO_TABLE_YET: Final[Mapping[str, Any]] = MappingProxyType({})
+"""Stands for the result of the firewall's pre-installation check if the node wants a table, but needs none so far."""
 
 
 def own_fields(
@@ -28,7 +36,14 @@ def own_fields(
 ) -> dict[str, Any]:
     """Return the fields of node.json that the node knows without asking the cluster."""
     own = {"name": name, "listen": list(listen), "product": product, **mail_field(mail)}
-    return {**own, "firewall": firewall is not None, "before": dict(firewall or {})}
+    return {**own, **firewall_fields(firewall)}
+
+
+def firewall_fields(firewall: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Return the fields of node.json for the result of the firewall's pre-installation check."""
+    is_wanted = firewall is not None
+    has_table = is_wanted and firewall is not NO_TABLE_YET
+    return {WANTS_FIREWALL: is_wanted, "firewall": has_table, "before": dict(firewall or {})}
 
 
 def mail_field(mail: bool) -> dict[str, bool]:

@@ -283,6 +283,7 @@ class RecoveryInquiry(Background):
         alarms = {
             "other-cluster": "; ".join(sorted(filter(None, self._other_clusters.copy().values()))),
             "recovered": self._recovered_alarm(),
+            "yielding": self._reason_to_suspend() if self.prevailing else "",
         }
         return {code: text for code, text in alarms.items() if text}
 

@@ -254,6 +254,19 @@ _MEMBERS_AND_QUORUM: Final = (
         ends="when you have chosen one of the two clusters in that way",
     ),
     AlarmKind(
+        "yielding",
+        level="critical",
+        rank=10,  # The alarm `other-cluster` has the next step.
+        meaning="""
+            This node was recovered or restored, but accepts no changes while the host that the text names runs the
+            original cluster, or one that was recovered later.
+            """,
+        remedy="""
+            Stop the side whose data you give up, and [let it rejoin](../cluster/repair.md#if-old-members-return).
+            """,
+        ends="when that host no longer answers for another cluster",
+    ),
+    AlarmKind(
         "destroy-waits",
         is_shared=True,
         meaning="""

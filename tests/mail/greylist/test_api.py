@@ -78,6 +78,18 @@ def test_triplet_is_deferred_until_the_delay_has_elapsed(host: LocalHost, greyli
     assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="known")
 
 
+@pytest.mark.parametrize(("sender", "recipient"), [("<{}>", "{}"), ("{}", "<{}>"), ("<{}>", "<{}>")])
+def test_angle_brackets_around_an_address_are_ignored(host, greylist, sender, recipient):
+    def check(to, *, is_bare=False):
+        addresses = ("a@example.net", to) if is_bare else (sender.format("a@example.net"), recipient.format(to))
+        return greylist.check(client="192.0.2.7", sender=addresses[0], recipient=addresses[1].encode())
+
+    assert check("postmaster@example.org").action == "pass"
+    assert check("b@example.org", is_bare=True).reason == "new"
+    host.now += 1_000
+    assert check("b@example.org").reason == "early"
+
+
 def test_retry_with_equivalent_addresses_is_accepted(host: LocalHost, greylist: Greylist) -> None:
     greylist.check(client="192.0.2.7", sender="prvs=0001aaaaaa=a@Example.net", recipient="B@example.org")
     host.now += DELAY

@@ -50,6 +50,12 @@ def recipient_forms(recipient: str | bytes) -> RecipientForms:
     return RecipientForms(normal, in_ascii, in_ascii.rpartition(b"@")[2], mailbox_of(normal), b"xn--" in in_ascii)
 
 
+def without_brackets(address: str | bytes) -> str | bytes:
+    """Return an address without the angle brackets of MAIL or RCPT, in which milters and SMTP servers pass it."""
+    has_brackets = len(address) > 2 and address[0] in ("<", ord("<")) and address[-1] in (">", ord(">"))
+    return address[1:-1] if has_brackets else address
+
+
 def simple_sender(sender: str | bytes) -> bytes:
     """Fast path for the many senders whose address needs no normalization except lowercasing.
 

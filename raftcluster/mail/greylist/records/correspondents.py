@@ -18,7 +18,7 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_srs
+from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_brackets, without_srs
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import (
@@ -137,8 +137,8 @@ def _reply_triplet(sender: str | bytes, recipient: str | bytes) -> bytes:
     if CONTROL.search(to_bytes(sender) + to_bytes(recipient)):
         return b""
     try:
-        user = mailbox_of(without_srs(normal_recipient(sender)))
-        correspondent = plain_address(normal_sender(recipient))
+        user = mailbox_of(without_srs(normal_recipient(without_brackets(sender))))
+        correspondent = plain_address(normal_sender(without_brackets(recipient)))
     except Rejected:
         return b""
     domains = {each.rpartition(b"@")[2] for each in (user, correspondent) if b"@" in each and len(each) <= PATH_BYTES}
