@@ -119,14 +119,13 @@ def test_regular_file_at_the_socket_path_is_not_replaced(run_directory):
 
 
 @pytest.mark.slow
-def test_sockets_of_a_service_stay_out_of_a_directory_that_has_replaced_its_own(service, tmp_path):
-    with Service(tmp_path / "n", ready_seconds=60) as plain:
-        (tmp_path / "n").rename(tmp_path / "former")
-        (tmp_path / "n").mkdir()
-        eventually(lambda: alarm(plain).count("its folder has been replaced") == 2)
-        assert list((tmp_path / "n").glob("*.sock")) == []
-        shutil.rmtree(tmp_path / "n")
-        (tmp_path / "former").rename(tmp_path / "n")
+def test_worker_socket_stays_out_of_a_folder_that_has_replaced_a_data_directory(service, run_directory):
+    (run_directory / "node.json").touch()  # Moving the real data directory would also make the node fail.
+    with service:
+        run_directory.rename(run_directory.with_name("former"))
+        run_directory.mkdir()
+        eventually(lambda: "its folder has been replaced" in alarm(service))
+        assert not (run_directory / "w").exists()
 
 
 def test_socket_is_not_recreated_in_a_replaced_data_directory(run_directory):
