@@ -49,7 +49,6 @@ from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.api import administer, check_note, facts_of, read
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
 from raftcluster.membership.joining.node_record import LEFT
-from raftcluster.membership.state import features
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
@@ -167,10 +166,11 @@ class ClusterDestruction:
         """Raise `TryAgain` unless all members run a release that can keep its data."""
         view = read(self._host)
         if SAFE_DEFAULTS not in view.enabled:
-            behind = [name for each in features.listed(view) if each.name == SAFE_DEFAULTS for name in each.missing]
+            members = view.live().values()
+            behind = sorted(each.name for each in members if SAFE_DEFAULTS not in view.reported.get(each.node_id, ()))
             raise try_again(
                 NOT_ENABLED,
-                f"keeping the data needs release 2.0 on every member; waiting for: {', '.join(behind) or 'all'}",
+                f"keeping the data needs release 2.0 on every member; waiting for: {', '.join(behind)}",
                 subject=SAFE_DEFAULTS,
                 remedy="upgrade and start those members, or remove them",
             )

@@ -105,6 +105,6 @@ def test_data_cannot_be_kept_while_a_member_lacks_the_feature(tmp_path):
     with ServedCluster(tmp_path, 1, Downgradable) as cluster:
         (node,) = cluster.nodes
         eventually(cluster.settled, SECONDS)
-        with pytest.raises(TryAgain, match=r"needs release 2\.0 on every member"):
+        with pytest.raises(TryAgain, match=r"needs release 2\.0 on every member; waiting for: mx1"):
             node.client.destroy("test", keep_data=True)
         assert node.client.teardown.progress() == {"event_id": None}

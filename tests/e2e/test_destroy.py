@@ -158,3 +158,23 @@ def test_destroy_cleans_up_a_host_that_was_removed_while_offline(hosts: Hosts, p
     assert ruleset(hosts, 2) == before
     member.output_of("config", "set", "still", "working")
     leaver.init()
+
+
+@pytest.mark.timeout(400)
+def test_dismantled_hosts_go_on_alone_including_one_that_was_down(hosts: Hosts, prepared: dict[int, RaftNode]) -> None:
+    nodes = prepared
+    for number, node in nodes.items():
+        node.init() if number == 1 else node.join(nodes[1])
+        node.serve()
+    settle(node.directory for node in nodes.values())
+    nodes[3].kill()
+    done = nodes[2].command("destroy", "--confirm", "e2e", "--every-node", "--keep-data", "--json", timeout=120)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout)["missing"] == ["mx3"]
+    nodes[3].launch()
+    for node in nodes.values():
+        eventually(lambda node=node: "cluster-left" in [each["event"] for each in events_of(node)], 90, "it has left")
+        node.wait_for_leader()
+        assert [each["name"] for each in node.json_of("members")] == [node.name]
+        names = [each["event"] for each in events_of(node)]
+        assert names.index("cluster-destroyed") < names.index("firewall-removed") < names.index("cluster-left")

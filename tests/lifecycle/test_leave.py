@@ -22,11 +22,15 @@ from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageR
 from raftcluster.internal import failpoints, limits
 from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.machine import AlreadyDelivered
+from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.membership.teardown.tombstone import Archive
+from raftcluster.server.supervisor import Supervisor
 from raftcluster.storage.directory import LEAVE, archive, knows_removal
 from tests.lifecycle.crash_points import LEAVING
+from tests.mail.quarantine.roster_hosts import Hosts
 from tests.support.clusters import SECONDS, Cluster, join_with_retries
-from tests.support.helpers import eventually
+from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
@@ -162,6 +166,60 @@ def test_decision_about_the_data_cannot_be_changed(three, monkeypatch):
     assert three[0].destroy("test", every_node=True, keep_data=True) == event_id
     with pytest.raises(Rejected, match="its members keep their data"):
         three[0].destroy("test", every_node=True)
+
+
+def test_greylist_treats_the_dismantling_as_an_outage(three, monkeypatch):
+    monkeypatch.setattr("raftcluster.membership.teardown.destruction._may_wipe", lambda *_: False)
+    three[0].destroy("test", every_node=True, keep_data=True)
+    assert three[0].greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").degraded
+
+
+def test_release_that_is_under_way_is_known_to_the_host_that_keeps_the_message(three):
+    ident = bytes.fromhex(hold(three[0]))
+    releaser = three[1]
+    token, _ = propose(releaser._runtime, ["claim", ident, 1, releaser.id, releaser.name, "", 60_000])
+    releaser.destroy("test", every_node=True, keep_data=True)
+    propose(releaser._runtime, ["finish", ident, 1, token, True, "250 ok", "", releaser.name])
+    with ExitStack() as stack, pytest.raises(AlreadyDelivered):
+        reopen(stack, three, 0).quarantine.release(ident.hex(), 1)
+
+
+def test_hosts_of_a_roster_stay_apart_after_the_dismantling(tmp_path):
+    with SmtpServer() as postfix:
+        hosts = Hosts(tmp_path, postfix, ("mx1", "mx2"))
+        try:
+            for name in hosts.names:
+                hosts.start(name)
+            hosts.wait_until_all_are_ready()
+            nodes = [hosts.node(name) for name in hosts.names]
+            eventually(lambda: all(each.enabled for each in nodes[0].members.features()))
+            nodes[0].destroy("mail", every_node=True, keep_data=True)
+            eventually(lambda: all(node.closed for node in nodes), SECONDS, "the nodes leave")
+            for name in hosts.names:
+                hosts.stop(name)
+                hosts.start(name)
+            hosts.wait_until_all_are_ready()
+            for name in hosts.names:
+                assert "forming" not in hosts.node(name).status()
+                assert held(hosts.node(name)) == set()
+                hold(hosts.node(name))
+        finally:
+            for name in list(hosts.services):
+                hosts.stop(name)
+
+
+def test_systemd_is_not_told_of_a_stop_when_the_node_leaves(tmp_path, monkeypatch):
+    raftcluster.init(tmp_path / "data", cluster="test", node="mx0", listen=("127.0.0.1", *free_ports(1)))
+    states = []
+    monkeypatch.setattr(Supervisor, "notify", lambda _, state: states.append(state))
+    service = raftcluster.Service(tmp_path / "data", notify=True, ready_seconds=SECONDS)
+    with service:
+        eventually(lambda: all(each.enabled for each in service.node.members.features()))
+        service.node.destroy("test", keep_data=True)
+        assert service.wait(SECONDS)
+    with service:
+        assert service.end_reason is None
+    assert states == ["READY=1", "READY=1", "STOPPING=1"]
 
 
 def test_plan_to_delete_names_the_option_and_the_held_messages(three):
