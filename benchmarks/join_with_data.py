@@ -104,7 +104,7 @@ def main(directory: Path, messages: int = 10_000, triplets: int = 1_000_000) -> 
         baseline += _measure("restore, start", _restore, directory / "restored", directory / "backup")
         raftcluster.init(member.directory, cluster="mail", node="mx1", listen=member.place)
         member.start()
-        token = str(eventually(lambda: member.client.members.invite("mx2"))["token"])
+        token = str(eventually(lambda: member.client.members.invite("mx2")))
         joining = _measure("join", _join, host, member.place, token)
         joining += _measure("start, merge", _merge, host, messages, triplets)
         print(f"joining takes {joining / baseline:.2f} times as long as a backup and a restore")

@@ -84,7 +84,7 @@ def _worker_of_three_nodes(directory: Path) -> Iterator[Worker]:
         client = Client(directory / example.FIRST)
 
         def invite(name: str) -> str:
-            return str(client.members.invite(name, addresses=["127.0.0.1"])["token"])
+            return str(client.members.invite(name, addresses=["127.0.0.1"]))
 
         with example.other_nodes(directory, address, invite):
             yield service.worker

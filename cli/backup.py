@@ -28,7 +28,6 @@ from raftcluster.cli.common import (
     control,
     data_directory,
     fail,
-    full_control,
     progress,
     reason_option,
     terminal_progress,
@@ -80,7 +79,13 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     --without-mail, it contains only their envelopes, and a restored cluster cannot release them.
     """
     if str(file) != "-":
-        found = full_control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
+        summary = control().backup(
+            file.absolute(),
+            consistency="local" if local else "linearizable",
+            with_mail=with_mail,
+            progress=terminal_progress(),
+        )
+        found = asdict(summary)
         output.result(found, _show_summary)
         if with_mail:
             _warn_about_omitted_mail(found)
@@ -88,7 +93,7 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     if output.is_json() or sys.stdout.isatty():
         raise click.UsageError("a backup cannot be written to a terminal, or to standard output with --json")
     try:
-        for piece in full_control().stream("backup", local=local, with_mail=with_mail):
+        for piece in control().stream("backup", local=local, with_mail=with_mail):
             output.raw(piece)
     except raftcluster.OutcomeUnknown as error:
         raise raftcluster.Unavailable(

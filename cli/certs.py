@@ -20,6 +20,7 @@ from raftcluster.cli.members import observer_option
 from raftcluster.errors import InProgress, NotRunning, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
+from raftcluster.internal.records import plain
 
 folder_argument = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path, file_okay=False))
 WAIT_SECONDS = 60.0
@@ -40,7 +41,7 @@ def certs(ctx: click.Context) -> None:
 def show() -> None:
     """Show certificate generations, fingerprints and expiry."""
     output.result(
-        control().certs.show(),
+        plain(control().certs.show()),
         lambda found: output.document({name: each for name, each in found.items() if name not in ("root", "pending")}),
     )
 
@@ -79,10 +80,10 @@ def _abort(reason: str) -> int:
     except Rejected as error:
         if error.code != "not-under-way":
             raise
-        newest = max(control().certs.show()["generations"], key=lambda each: each["generation"])
-        if newest["phase"] != "aborted":
+        newest = max(control().certs.show().generations, key=lambda each: each.generation)
+        if newest.phase != "aborted":
             raise
-        return newest["generation"]
+        return newest.generation
 
 
 def _start(exclude: tuple[str, ...], reason: str, seconds: float) -> int:

@@ -10,17 +10,13 @@ from typing import Any, BinaryIO
 import click
 
 import raftcluster
-from raftcluster.calls.results import (
-    SchemaDict,
-)
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Commands,
     Time,
     author,
-    core_control,
+    control,
     data_directory,
-    full_control,
     if_needed_option,
     note_older_changes,
     progress,
@@ -31,6 +27,7 @@ from raftcluster.config import limits as config_limits
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import plain_name, read_limited, to_switch
+from raftcluster.internal.records import plain
 from raftcluster.internal.text_files import to_text
 
 _GAP = r"(?>(?:\s|(?:#|//).*\n|/\*(?s:.*?)\*/)*)"
@@ -69,7 +66,7 @@ class Moment(Time):
 
 def to_revision(moment: float) -> int:
     """Convert a `Moment` to the revision that was current at that point."""
-    return moment if isinstance(moment, int) else core_control().config.revision_at(moment)
+    return moment if isinstance(moment, int) else control().config.revision_at(moment)
 
 
 def _text(entry: Mapping[str, Any] | None) -> str:
@@ -107,11 +104,9 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
     """
     found: Mapping[str, Any] | None
     if key.startswith("local/"):
-        found = (
-            {"key": key, "value": core_control().config.get(key)} if key in core_control().config.keys(key) else None
-        )
+        found = {"key": key, "value": control().config.get(key)} if key in control().config.keys(key) else None
     else:
-        found = core_control().config.entry(key) if cluster else core_control().config.effective(key, node)
+        found = plain(control().config.entry(key) if cluster else control().config.effective(key, node))
     if found is None:
         raise RaftclusterError(f"{key} is not set", subject=key)
     value = _display_value(found["value"], key)
@@ -162,14 +157,14 @@ def set_(
     if not text and value is not None:
         parsed = _to_registered_type(key, value, parsed)
     try:
-        if if_needed and raftcluster.has_value(full_control(), key, parsed, node, is_local=is_local):
+        if if_needed and raftcluster.has_value(control(), key, parsed, node, is_local=is_local):
             output.no_change({"key": key}, f"{key} already has that value")
             return
         if is_local:
-            core_control().config.local.set(key, parsed)
+            control().config.local.set(key, parsed)
             output.change({"key": key}, f"{key} set on this node")
             return
-        revision = core_control().config.set(
+        revision = control().config.set(
             key, parsed, node=node, reason=reason, author=author(), expect_revision=expect_revision
         )
     except raftcluster.Rejected as error:
@@ -188,9 +183,9 @@ def _to_registered_type(key: str, text: str, parsed: Any) -> Any:
     if key.startswith("local/"):  # Local keys have no schema, but one built-in key is a boolean.
         return to_switch(text, parsed) if key == "local/maillog/enabled" else parsed
     kinds = {
-        f"{each['prefix']}/{name}": kind.get("type")
-        for each in core_control().config.schemas()
-        for name, kind in each["document"]["properties"].items()
+        f"{each.prefix}/{name}": kind.get("type")
+        for each in control().config.schemas()
+        for name, kind in each.document["properties"].items()
         if isinstance(kind, dict)
     }
     if kinds.get(key) == "boolean":
@@ -229,10 +224,10 @@ def _parse(text: str, name: str) -> Any:
 def delete(key: str, node: str | None, is_local: bool, reason: str) -> None:
     """Unset KEY on every node. Its history is kept."""
     if is_local:
-        core_control().config.local.delete(key)
+        control().config.local.delete(key)
         output.result({"key": key}, f"{key} unset on this node")
         return
-    revision = core_control().config.delete(key, node=node, reason=reason, author=author())
+    revision = control().config.delete(key, node=node, reason=reason, author=author())
     output.result({"key": key, "revision": revision}, f"{key} unset at revision {revision}")
 
 
@@ -242,7 +237,7 @@ def history(key: str) -> None:
     """Show all stored versions of KEY."""
     show = output.records("revision", "time", "value", "author", "reason")
     output.result(
-        core_control().config.history(key),
+        plain(control().config.history(key)),
         lambda found: show([{**each, "value": _display_value(each["value"], key)} for each in found]),
     )
 
@@ -254,10 +249,10 @@ def history(key: str) -> None:
 def log(prefix: str, limit: int, before: int | None) -> None:
     """Show recent changes to keys that start with PREFIX."""
     columns = ("revision", "time", "author", "node", "key", "value", "reason")
-    changes = core_control().config.log(prefix, limit=limit, before=before)
+    changes = plain(control().config.log(prefix, limit=limit, before=before))
     output.result(changes, lambda found: output.records(*columns)([{**each, "value": _text(each)} for each in found]))
     # A revision is never split, so the number of changes does not tell whether there are more.
-    if len(changes) >= limit and core_control().config.log(prefix, limit=1, before=changes[-1]["revision"]):
+    if len(changes) >= limit and control().config.log(prefix, limit=1, before=changes[-1]["revision"]):
         note_older_changes()
 
 
@@ -270,7 +265,7 @@ def at(moment: float, prefix: str) -> None:
     MOMENT is a revision or a local time. With PREFIX, only keys that start with PREFIX are shown.
     """
     output.result(
-        core_control().config.at(to_revision(moment), prefix),
+        plain(control().config.at(to_revision(moment), prefix)),
         lambda found: output.table(
             ("key", "value", "revision"), [[key, _text(each), each["revision"]] for key, each in found.items()]
         ),
@@ -288,7 +283,7 @@ def diff(first: float, second: float | None, prefix: str) -> None:
     """
     until = None if second is None else to_revision(second)
     output.result(
-        core_control().config.diff(to_revision(first), until, prefix),
+        plain(control().config.diff(to_revision(first), until, prefix)),
         lambda found: output.table(
             ("key", "before", "after"), [[each["key"], _text(each["before"]), _text(each["after"])] for each in found]
         ),
@@ -301,8 +296,8 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 @reason_option
 def rollback(moment: float, prefix: str, reason: str) -> None:
     """Restore the configuration as it was at MOMENT. MOMENT is a revision or a local time. The change is atomic."""
-    revision = core_control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
-    if prefix and not revision and not core_control().config.keys(prefix):
+    revision = control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
+    if prefix and not revision and not control().config.keys(prefix):
         remedy = "see `config keys`; for a shared file use `files rollback`"
         raise raftcluster.Rejected(f"no key begins with {prefix}", subject=prefix, remedy=remedy)
     output.result(
@@ -319,7 +314,7 @@ def verify(offline: bool) -> None:
     nodes at the same revision. If you store that digest elsewhere, you can prove later that nothing before it was
     altered. If the chain is broken, the first bad revision is printed, and the exit code is 14.
     """
-    found = raftcluster.verify_config(data_directory())._asdict() if offline else core_control().config.verify()
+    found = plain(raftcluster.verify_config(data_directory()) if offline else control().config.verify())
     if found["bad"] is not None:
         raise raftcluster.Damaged(f"revision {found['bad']}: {found['reason']}", subject="config")
     output.result(found, f"revisions {found['first']} to {found['last']} are intact\ndigest {found['digest']}")
@@ -331,8 +326,8 @@ def applied() -> None:
 
     If a program failed to apply a newer revision of the configuration, the reason is shown.
     """
-    client = core_control()
-    output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
+    client = control()
+    output.result(plain(client.config.reports()), output.records("node", "revision", "time", "problem"))
     # If a node's own process applies the configuration, its workers' errors appear only in its alarm.
     for alarm in client.status().get("cluster_alarms", ()):
         if alarm["code"] == "config":
@@ -343,7 +338,7 @@ def applied() -> None:
 def schema() -> None:
     """Show the settings that your program has registered."""
 
-    def show(found: list[SchemaDict]) -> None:
+    def show(found: list[dict[str, Any]]) -> None:
         rows = [
             [f"{each['prefix']}/{name}", json.dumps(kind), each["version"]]
             for each in found
@@ -351,7 +346,7 @@ def schema() -> None:
         ]
         output.table(("key", "type", "version"), rows)
 
-    output.result(core_control().config.schemas(), show)
+    output.result(plain(control().config.schemas()), show)
 
 
 @config.command()
@@ -362,7 +357,7 @@ def unregister(prefix: str) -> None:
     The cluster keeps the newest type that a program has registered for PREFIX. Run this after downgrading all hosts to
     an earlier release, and then restart the program on one host. No values are changed.
     """
-    version = core_control().config.unregister(prefix)
+    version = control().config.unregister(prefix)
     output.result(
         {"prefix": prefix, "version": version}, f"the next program that starts will register its type for {prefix}"
     )
@@ -373,7 +368,7 @@ def unregister(prefix: str) -> None:
 def keys(prefix: str) -> None:
     """List the keys that start with PREFIX. Keys under local/ exist only on this node."""
     output.result(
-        core_control().config.keys(prefix), lambda found: output.echo("".join(f"{key}\n" for key in found), nl=False)
+        control().config.keys(prefix), lambda found: output.echo("".join(f"{key}\n" for key in found), nl=False)
     )
 
 
@@ -383,5 +378,5 @@ def keys(prefix: str) -> None:
 def watch(prefix: str, since: int | None) -> None:
     """Print changes as they happen, until interrupted. Only keys that start with PREFIX are shown."""
     until_interrupted()
-    for change in core_control().config.watch(prefix, since):
+    for change in map(plain, control().config.watch(prefix, since)):
         output.result(change, f"{change['revision']}  {change['key']} = {_text(change)}")

@@ -137,7 +137,7 @@ def _removed_hosts_notes() -> list[str]:
         rows = control().members.list(removed=True)
     except RaftclusterError:  # The destruction itself reports what is wrong.
         return []
-    removed = {row["name"] for row in rows} - {row["name"] for row in rows if row["role"] != "removed"}
+    removed = {row.name for row in rows} - {row.name for row in rows if row.role != "removed"}
     if not removed:
         return []
     return [

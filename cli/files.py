@@ -15,8 +15,8 @@ from raftcluster.cli.common import (
     Commands,
     Duration,
     author,
+    control,
     fail,
-    full_control,
     note_older_changes,
     options,
     progress,
@@ -25,6 +25,7 @@ from raftcluster.cli.common import (
 from raftcluster.cli.config import Moment, to_revision
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name, read_limited
+from raftcluster.internal.records import plain
 from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.files import limits as files_limits
 from raftcluster.mail.files.content import pack
@@ -90,7 +91,7 @@ def edit(name: str, **how: Any) -> None:
 
     If someone else changes the file while you are editing it, your change is rejected, and your draft is kept.
     """
-    found = full_control().files.read(name, node=how["node"])
+    found = control().files.read(name, node=how["node"])
     is_new = how["node"] is not None and found["key"].startswith("files/")
     descriptor, path = tempfile.mkstemp(prefix="raftcluster-", suffix=f"-{name}")
     with os.fdopen(descriptor, "wb") as draft:
@@ -125,7 +126,7 @@ def list_() -> None:
         rows = [[each["node"], *_folder_cells(each, found["files"])] for each in found["hosts"]]
         output.table(("node", "folder", "state", "left over"), rows)
 
-    output.result({"files": full_control().files.stored(), "hosts": full_control().files.hosts()}, show)
+    output.result({"files": plain(control().files.stored()), "hosts": control().files.hosts()}, show)
 
 
 @files.command()
@@ -134,7 +135,7 @@ def list_() -> None:
 @click.option("--at", type=Moment(), help="Print the text as it was at this revision or local time.")
 def get(name: str, node: str | None, at: float | None) -> None:
     """Print the contents of NAME."""
-    found = full_control().files.read(name, node=node, revision=None if at is None else to_revision(at))
+    found = control().files.read(name, node=node, revision=None if at is None else to_revision(at))
     output.result(found, lambda _: output.echo(found["text"].encode(), nl=False))
 
 
@@ -152,7 +153,7 @@ def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None
         new = _read(name, file, force=True)
         titles = (name, str(getattr(file, "name", "-")))
     else:
-        now = full_control().files.read(name, node=node)
+        now = control().files.read(name, node=node)
         revision = now["revision"] - 1 if since is None else to_revision(since)
         old = _stored_text(name, node, revision)
         new = now["text"]
@@ -169,7 +170,7 @@ def remove(name: str, **how: Any) -> None:
 
     The file's history is kept. The file also stays on each host, because Postfix may still read it.
     """
-    revision = full_control().files.remove(name, node=how["node"], reason=how["reason"], author=author())
+    revision = control().files.remove(name, node=how["node"], reason=how["reason"], author=author())
     _report(_results(name, {"revision": revision, "changed": True}, how), "removed")
 
 
@@ -181,7 +182,7 @@ def log(name: str, limit: int) -> None:
 
     With NAME, only changes to that file are shown. A change without a size is a removal.
     """
-    found = full_control().files.log(name, limit=limit + 1)
+    found = plain(control().files.log(name, limit=limit + 1))
     output.result(found[:limit], _show_files)
     if len(found) > limit:
         note_older_changes()
@@ -198,8 +199,8 @@ def rollback(moment: float, name: str, reason: str, wait: float) -> None:
     MOMENT is a revision or a local time. Shows the result for each host.
     """
     changes = [
-        _results(each["name"], {"revision": each["revision"], "changed": True}, {"node": each["node"], "wait": wait})
-        for each in full_control().files.rollback(to_revision(moment), name, reason=reason, author=author())
+        _results(each.name, {"revision": each.revision, "changed": True}, {"node": each.node, "wait": wait})
+        for each in control().files.rollback(to_revision(moment), name, reason=reason, author=author())
     ]
     _report(changes, "rolled back")
 
@@ -212,7 +213,7 @@ def _read(name: str, file: BinaryIO, *, force: bool) -> str:
 def _stored_text(name: str, node: str | None, revision: int | None = None) -> str:
     """Return the stored text of a shared file, or "" if there is no such file."""
     try:
-        return str(full_control().files.read(name, node=node, revision=revision)["text"])
+        return str(control().files.read(name, node=node, revision=revision)["text"])
     except Rejected as error:
         if error.code != "no-file":
             raise
@@ -220,20 +221,20 @@ def _stored_text(name: str, node: str | None, revision: int | None = None) -> st
 
 
 def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, Any]:
-    remote = full_control(timeout=2 * files_limits.POSTMAP_SECONDS).files
+    remote = control(timeout=2 * files_limits.POSTMAP_SECONDS).files
     given = {key: how[key] for key in ("node", "force", "reason")}
-    change = dict(remote.put(name, pack(name, text), author=author(), **given, **more))
+    change = remote.put(name, pack(name, text), author=author(), **given, **more)
     doubts = describe_doubts(name, text)
     for doubt in doubts[:_MAX_WARNINGS]:
         progress(f"warning: {doubt}")
     if len(doubts) > _MAX_WARNINGS:
         progress(f"warning: {len(doubts) - _MAX_WARNINGS} more lines are suspicious")
-    return change
+    return change._asdict()
 
 
 def _results(name: str, change: dict[str, Any], how: dict[str, Any]) -> dict[str, Any]:
-    remote = full_control(timeout=how["wait"] + files_limits.FILES_WAIT_SECONDS).files
-    hosts = remote.results(name, change["revision"], node=how["node"], wait=how["wait"])
+    remote = control(timeout=files_limits.FILES_WAIT_SECONDS).files
+    hosts = plain(remote.results(name, change["revision"], node=how["node"], deadline=how["wait"]))
     return {"name": name, **change, "hosts": hosts}
 
 

@@ -16,7 +16,7 @@ from raftcluster.cli.common import (
     Commands,
     Duration,
     author,
-    full_control,
+    control,
     if_needed_option,
     options,
     pages,
@@ -93,12 +93,12 @@ def add(effect: str, kind: str, pattern: str, comment: str, expires: float | Non
     entry = {"effect": effect, "kind": kind, "comment": comment, "lifetime": expires}
 
     def needed() -> list[str]:
-        return raftcluster.missing_patterns(full_control(), effect, kind, patterns, comment, expires)
+        return raftcluster.missing_patterns(control(), effect, kind, patterns, comment, expires)
 
     def add_all(chosen: list[str]) -> int:
         entries = [{**entry, "pattern": each} for each in chosen]
         try:
-            return int(full_control().greylist.lists.add_all(entries, author=author(), **how))
+            return int(control().greylist.lists.add_all(entries, author=author(), **how))
         except Rejected as error:
             if error.code == "entry-exists":
                 error.remedy = "use --replace, or remove it"
@@ -122,10 +122,10 @@ def remove(effect: str, kind: str, pattern: str, reason: str, if_needed: bool) -
     kind, patterns = _to_patterns(kind, pattern)
 
     def needed() -> list[str]:
-        return raftcluster.listed_patterns(full_control(), effect, kind, patterns)
+        return raftcluster.listed_patterns(control(), effect, kind, patterns)
 
     def remove_all(chosen: list[str]) -> int:
-        remove_one = partial(full_control().greylist.lists.remove, effect, kind, author=author(), reason=reason)
+        remove_one = partial(control().greylist.lists.remove, effect, kind, author=author(), reason=reason)
         return int(max(map(remove_one, chosen)))
 
     revision = _change_if_needed(remove_all, needed) if if_needed else remove_all(patterns)
@@ -196,7 +196,7 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
 
     def load(path: Path) -> None:
         try:
-            report = full_control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
+            report = control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
         except raftcluster.Incomplete as error:  # The other files are still imported.
             report = error.result
             incomplete.add(path)
@@ -269,7 +269,7 @@ def _file_signature(path: Path) -> object:
 @lists.command()
 def files() -> None:
     """List the imported files."""
-    found = full_control().greylist.lists.files()
+    found = control().greylist.lists.files()
     output.result(found, output.records("name", "entries", "author", "node", "time") if found else "no files")
 
 
@@ -278,7 +278,7 @@ def files() -> None:
 @reason_option
 def drop(name: str, reason: str) -> None:
     """Remove all entries of the imported file NAME on all nodes."""
-    revision = full_control().greylist.lists.drop(name, author=author(), reason=reason)
+    revision = control().greylist.lists.drop(name, author=author(), reason=reason)
     output.result({"revision": revision}, f"dropped; the lists are at revision {revision}")
 
 
@@ -288,7 +288,7 @@ def show() -> None:
 
     An entry that does not match the mail that it appears to has a warning.
     """
-    output.result(list(pages(full_control().greylist.lists.show, "entries")), _show_entries)
+    output.result(list(pages(control().greylist.lists.show, "entries")), _show_entries)
 
 
 def _show_entries(entries: list[dict[str, Any]]) -> None:
@@ -315,7 +315,7 @@ def test(client: str, sender: str, recipient: str, name: str | None, everything:
 
     def show(found: Mapping[str, Any]) -> None:
         output.echo(_RULES[found["rule"]])
-        verdict = full_control().greylist.explain(client, sender, recipient, client_name=name)
+        verdict = control().greylist.explain(client, sender, recipient, client_name=name)
         output.echo(f"The answer now is {verdict['action']} ({verdict['rule']}): {printable(verdict['text'])}")
         entries = found["entries"]
         kinds = {each["kind"] for each in entries if each["matches"] and each["effect"] == "allow"}
@@ -330,8 +330,8 @@ def test(client: str, sender: str, recipient: str, name: str | None, everything:
         if len(shown) < len(entries):
             output.echo(f"and {len(entries) - len(shown)} more that do not match; --all shows them")
 
-    opted_in_only = full_control().greylist.settings()["recipients"] == "opted-in"
+    opted_in_only = control().greylist.settings().recipients == "opted-in"
     output.result(
-        full_control().greylist.lists.test(client, sender, recipient, client_name=name, opted_in_only=opted_in_only),
+        control().greylist.lists.test(client, sender, recipient, client_name=name, opted_in_only=opted_in_only),
         show,
     )

@@ -10,7 +10,7 @@ import click
 import raftcluster
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, author, full_control, progress, reason_option
+from raftcluster.cli.common import Command, author, control, progress, reason_option
 
 _SKIPPED_SHOWN = 20
 _COUNTS = {
@@ -50,7 +50,7 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
 
     See docs/mail/moving-in.md in the manual.
     """
-    client = full_control()
+    client = control()
     status = client.status()
     if not status.get("mail", True):  # Fail before reading the other greylister's records.
         raise without_mail(status["cluster"], "greylist")

@@ -12,7 +12,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Since, data_directory, full_control, progress
+from raftcluster.cli.common import Command, Since, control, data_directory, progress
 from raftcluster.internal.system.directory_owner import as_reader
 
 PERIOD_SECONDS = 7 * 86_400
@@ -47,7 +47,7 @@ def report(
     since = max(0.0, end - PERIOD_SECONDS) if since is None else since
     if since >= end:
         raise click.UsageError(f"--since must be before {output.moment(end * 1000)}")
-    logs = partial(raftcluster.read_logs, data_directory()) if local else full_control().logs
+    logs = partial(raftcluster.read_logs, data_directory()) if local else control().logs
     with as_reader("maillog/*") if local else nullcontext():
         found = raftcluster.greylist_report(logs, since=since, until=until, limit=limit)
     if html is None:

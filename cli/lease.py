@@ -5,7 +5,8 @@ from __future__ import annotations
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, core_control
+from raftcluster.cli.common import Commands, control
+from raftcluster.internal.records import plain
 
 
 @click.group(cls=Commands)
@@ -17,4 +18,4 @@ def lease() -> None:
 def list_() -> None:
     """List the leases with their holders and fencing tokens."""
     columns = ("name", "node", "token", "since", "expires", "released")
-    output.result(core_control().lease.list(consistency="local"), output.records(*columns))
+    output.result(plain(control().lease.list(consistency="local")), output.records(*columns))

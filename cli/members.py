@@ -6,15 +6,10 @@ import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import click
 
-from raftcluster.calls.results import (
-    InvitationDict,
-    IssuedInvitationDict,
-    MemberDict,
-)
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Address,
@@ -30,6 +25,7 @@ from raftcluster.cli.common import (
 )
 from raftcluster.errors import NotRunning, RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name
+from raftcluster.internal.records import plain
 
 observer_option = click.option(
     "--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes."
@@ -50,13 +46,21 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, re
 
     Keep the token secret. Only the token is written to standard output, so you can pipe it to `join`.
     """
-    invited = control().members.invite(
-        name, ttl, addresses=addresses, observer=observer, reason=reason, author=author()
-    )
+    invited = _invite("members.invite", name=name, ttl_s=ttl, addresses=addresses, observer=observer, reason=reason)
     output.result(invited, _show_invitation)
 
 
-def _show_invitation(invited: IssuedInvitationDict) -> None:
+def _invite(call: str, **arguments: Any) -> dict[str, Any]:
+    """Return the node's whole answer to an invitation, which has the address for `join` beside the token."""
+    return dict(control().call(call, author=author(), **arguments))
+
+
+def _listed(*, removed: bool = False) -> list[dict[str, Any]]:
+    """Return the members as plain values. `Client.members` would take longer to import than the command to run."""
+    return list(control().call("members.list", removed=removed))
+
+
+def _show_invitation(invited: dict[str, Any]) -> None:
     """Print the instructions for joining, and then the token.
 
     The token must come last, because a script that merges stdout and stderr may take it from the last line.
@@ -73,7 +77,7 @@ def _show_invitation(invited: IssuedInvitationDict) -> None:
 
 def _warn_of_missing_voters() -> None:
     unlinked = {row["id"] for row in control().status()["members"] if not row["linked"]}
-    rows = control().members.list() if unlinked else []
+    rows = _listed() if unlinked else []
     voters = [row for row in rows if row["role"] == "voter" and not row["asleep_since"]]
     if down := ", ".join(row["name"] for row in voters if row["node_id"] in unlinked):
         progress(f"warning: no host can join while a voter is down; first start or remove {down}")
@@ -95,13 +99,13 @@ def list_members(removed: bool) -> None:
     """List the cluster's members."""
     parent = click.get_current_context().parent
     removed |= parent is not None and parent.params.get("removed", False)
-    output.result(control().members.list(removed=removed), _show_members)
+    output.result(_listed(removed=removed), _show_members)
 
 
 members.add_command(invite, "add")
 
 
-def _show_members(found: list[MemberDict]) -> None:
+def _show_members(found: list[dict[str, Any]]) -> None:
     rows: list[dict[str, Any]] = [{**row, "address": output.address(row)} for row in found]
     preferred = control().status().get("preferred", ())
     for row in rows:
@@ -117,7 +121,7 @@ def features() -> None:
     A feature is a change in replicated behavior that comes with an upgrade. The cluster enables a feature once every
     member supports it. It cannot be disabled again, and versions without it can no longer join.
     """
-    output.result(control().members.features(), output.records("name", "enabled", "missing"))
+    output.result(plain(control().members.features()), output.records("name", "enabled", "missing"))
 
 
 @members.command()
@@ -135,7 +139,7 @@ def remove(name: str, force: bool, reason: str) -> None:
     removed: Mapping[str, Any]
     may_miss_it = _may_miss_removal(name)
     try:
-        removed = control().members.remove(name, reason=reason, author=author(), force=force)
+        removed = plain(control().members.remove(name, reason=reason, author=author(), force=force))
     except NotRunning:
         if (own := _own_removal(name)) is None:
             raise
@@ -206,7 +210,9 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     """
     may_miss_it = _may_miss_removal(old)
     try:
-        invited = control().members.replace(old, new, ttl, addresses, reason=reason, author=author(), force=force)
+        invited = _invite(
+            "members.replace", old=old, new=new, ttl_s=ttl, addresses=addresses, reason=reason, force=force
+        )
     except Rejected as error:
         if error.code != "already-replaced":
             raise
@@ -218,7 +224,7 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
             _warn_of_missed_removal(old)
 
 
-def _show_replacement(old: str, invited: IssuedInvitationDict) -> None:
+def _show_replacement(old: str, invited: dict[str, Any]) -> None:
     joins_again = plain_name(old) == invited["name"]
     if joins_again:
         output.echo(f"the old node of {old} has been removed", err=True)
@@ -235,7 +241,7 @@ def _show_replacement(old: str, invited: IssuedInvitationDict) -> None:
 @reason_option
 def rename(old: str, new: str, reason: str) -> None:
     """Rename the member OLD to NEW. Its address and data do not change. Restart its node afterward."""
-    member = control().members.rename(old, new, reason=reason, author=author())
+    member = plain(control().members.rename(old, new, reason=reason, author=author()))
     output.result(member, f"{old} is now called {member['name']}, still at {output.address(member)}; restart it")
 
 
@@ -243,13 +249,13 @@ def rename(old: str, new: str, reason: str) -> None:
 @click.argument("name")
 @click.argument("role", type=click.Choice(["voter", "observer"]))
 @reason_option
-def role(name: str, role: str, reason: str) -> None:
+def role(name: str, role: Literal["voter", "observer"], reason: str) -> None:
     """Make the member NAME a voter or an observer. The member keeps its data and keeps running.
 
     An observer has all data and accepts commands, but never votes. The command fails if the other running voters would
     have no quorum.
     """
-    member = control().members.set_role(name, role, reason=reason, author=author())
+    member = plain(control().members.set_role(name, role, reason=reason, author=author()))
     output.result(member, f"{member['name']} has the role {role}")
 
 
@@ -315,10 +321,10 @@ def move(name: str, address: tuple[str, int], reason: str) -> None:
 def tokens(ctx: click.Context) -> None:
     """List or revoke invitations. Without a subcommand, list them."""
     if ctx.invoked_subcommand is None:
-        output.result(control().tokens.list(), _show_tokens)
+        output.result(plain(control().tokens.list()), _show_tokens)
 
 
-def _show_tokens(found: list[InvitationDict]) -> None:
+def _show_tokens(found: list[dict[str, Any]]) -> None:
     rows = [{**row, "used": row["used_by"] is not None} for row in found]
     output.records("token_id", "name", "expires", "used", "revoked")(rows)
 

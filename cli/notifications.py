@@ -5,7 +5,8 @@ from __future__ import annotations
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, author, core_control, json_or_text, until_interrupted
+from raftcluster.cli.common import Commands, Duration, author, control, json_or_text, until_interrupted
+from raftcluster.internal.records import plain
 
 
 @click.group(cls=Commands)
@@ -18,7 +19,7 @@ def notifications() -> None:
 def list_(everything: bool) -> None:
     """List unacknowledged notifications, oldest first."""
     columns = ("position", "severity", "text", "node", "repeats")
-    found = core_control().notifications.list(acknowledged=everything, consistency="local")
+    found = plain(control().notifications.list(acknowledged=everything, consistency="local"))
     output.result(found, output.records(*columns))
 
 
@@ -26,7 +27,7 @@ def list_(everything: bool) -> None:
 @click.argument("position", type=int)
 def ack(position: int) -> None:
     """Acknowledge a notification for the whole cluster. POSITION is the position shown by `list`."""
-    first = core_control().notifications.acknowledge(position, author=author())
+    first = control().notifications.acknowledge(position, author=author())
     text = f"{position} is acknowledged" if first else f"{position} was already acknowledged"
     output.result({"position": position, "first": first}, text)
 
@@ -42,7 +43,7 @@ def ack(position: int) -> None:
 def publish(severity: str, text: str, key: str, ttl: float, payload: str | None) -> None:
     """Publish TEXT to the whole cluster. SEVERITY is info, warning, error or critical."""
     data = None if payload is None else json_or_text(payload)
-    position = core_control().notifications.publish(severity, text, key=key, payload=data, ttl=ttl)
+    position = control().notifications.publish(severity, text, key=key, payload=data, ttl=ttl)
     output.result({"position": position}, f"published at {position}")
 
 
@@ -64,8 +65,8 @@ def follow(since: int | None, consumer: str | None, batch: int) -> None:
     consumer's name. --since applies only to a consumer that has no stored position yet.
     """
     until_interrupted()
-    for each in core_control().notifications.subscribe(consumer, since=since, batch=batch):
-        output.result(each, f"{each['position']}  {each['severity']}  {each['node']}  {output.text(each['text'])}")
+    for each in control().notifications.subscribe(consumer, since=since, batch=batch):
+        output.result(plain(each), f"{each.position}  {each.severity}  {each.node}  {output.text(each.text)}")
 
 
 @notifications.command()
@@ -73,7 +74,7 @@ def follow(since: int | None, consumer: str | None, batch: int) -> None:
 @click.argument("position", type=click.IntRange(0))
 def seek(consumer: str, position: int) -> None:
     """Make CONSUMER resume reading after POSITION."""
-    core_control().notifications.seek(consumer, position)
+    control().notifications.seek(consumer, position)
     output.result({"consumer": consumer, "position": position}, f"{consumer} continues after {position}")
 
 
@@ -81,6 +82,6 @@ def seek(consumer: str, position: int) -> None:
 @click.argument("consumer")
 def forget(consumer: str) -> None:
     """Delete the stored position of CONSUMER."""
-    known = core_control().notifications.forget(consumer)
+    known = control().notifications.forget(consumer)
     text = f"{consumer} is forgotten" if known else f"{consumer} is not known"
     output.result({"consumer": consumer, "known": known}, text)

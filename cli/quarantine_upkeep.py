@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import click
@@ -16,16 +15,17 @@ from raftcluster.cli.common import (
     Since,
     assignments,
     author,
-    full_control,
+    control,
     if_needed_option,
     json_or_text,
     options,
-    pages,
     progress,
     reason_option,
 )
 from raftcluster.errors import Incomplete, OutcomeUnknown, Rejected
+from raftcluster.internal.records import plain
 from raftcluster.mail.quarantine import upkeep
+from raftcluster.types import QuarantineSettings, SelectedMessage
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 selection_options = options(
@@ -60,7 +60,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) 
     NAME=null restores the default. A change that would delete held mail requires confirmation.
     """
     given = {name: json_or_text(value) for name, value in assignments(changes)}
-    quarantine = full_control().quarantine
+    quarantine = control().quarantine
     is_changed = False
     if given:
         future = quarantine.settings_after(given)
@@ -69,11 +69,11 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) 
         if is_changed:
             _confirm_losses(present, future, yes)
             quarantine.configure(given, author=author(), reason=reason)
-    output.change(quarantine.settings(), _show_settings, is_changed=is_changed)
+    output.change(plain(quarantine.settings()), _show_settings, is_changed=is_changed)
 
 
-def _confirm_losses(present: Mapping[str, Any], future: Mapping[str, Any], yes: bool) -> None:
-    quarantine = full_control().quarantine
+def _confirm_losses(present: QuarantineSettings, future: QuarantineSettings, yes: bool) -> None:
+    quarantine = control().quarantine
     if (cutoff := upkeep.expiry_cutoff(quarantine, present, future)) is not None:
         _confirm(f"remove all mail that was held before {output.moment(cutoff)}", yes)
     if surplus := upkeep.messages_to_evict(quarantine, present, future):
@@ -104,7 +104,7 @@ def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, A
 def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> None:
     """Discard the messages in `ids`, or those that match `terms`, after confirmation."""
     upkeep.check_ids(ids)
-    quarantine = full_control().quarantine
+    quarantine = control().quarantine
     ids, left_out = upkeep.plan_discard(ids, _select(terms))
     shared = len(left_out)
     if shared:
@@ -122,7 +122,7 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
 def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, yes: bool) -> None:
     """Release the messages in `ids`, or those that match `terms`, after confirmation. Exits nonzero on any failure."""
     upkeep.check_ids(ids, advice="; to name a recipient, give one ID and one NUMBER")
-    quarantine = full_control().quarantine
+    quarantine = control().quarantine
     selected = _select(terms)
     ids, infected = upkeep.plan_release(ids, selected, malware=malware)
     if infected:
@@ -137,7 +137,7 @@ def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, ye
         except Incomplete as error:
             released = error.result
         for each in released:
-            outcomes.append({**each, "address": each["address"].decode("utf-8", "backslashreplace")})
+            outcomes.append({**plain(each), "address": each.address.decode("utf-8", "backslashreplace")})
             if not output.is_json():
                 output.echo(output.text(_outcome_line(outcomes[-1])))
     if (ids or selected) and not outcomes and not infected:
@@ -157,7 +157,7 @@ def _outcome_line(outcome: Mapping[str, Any]) -> str:
     return f"{outcome['id']} {outcome['address'] or '-'} {what}: {outcome['detail']}"
 
 
-def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
+def _select(terms: Mapping[str, Any]) -> list[SelectedMessage]:
     """Return the messages that match `terms`.
 
     If a search by address finds nothing, print a hint that bulk commands search only the envelope, whereas `list` also
@@ -165,7 +165,12 @@ def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
     """
     if not terms:
         return []
-    found = list(pages(partial(full_control().quarantine.select, **terms), "messages"))
+    select = control().quarantine.select
+    page = select(**terms)
+    found = list(page.messages)
+    while page.next:
+        page = select(page.next, **terms)
+        found += page.messages
     if not found and ("sender" in terms or "recipient" in terms):
         progress(
             "no held mail matches: only the envelope is searched here, as `show ID` prints it,"

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
 
 import click
 
@@ -15,13 +15,16 @@ from raftcluster.cli.common import (
     Since,
     control,
     data_directory,
-    full_control,
     note_older_changes,
     progress,
     until_interrupted,
 )
 from raftcluster.cli.mail_arguments import to_client, to_mailbox
+from raftcluster.internal.records import plain
 from raftcluster.internal.system.directory_owner import as_reader
+
+if TYPE_CHECKING:
+    from raftcluster.types import Batch, Logged
 
 AUDIT_COLUMNS = ("time", "log", "number", "action", "subject", "author", "origin", "reason")
 LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left", "reason")
@@ -51,7 +54,7 @@ def audit(limit: int) -> None:
     The audit trail covers the configuration, the greylist, the quarantine, the members and the certificates. For older
     changes, and for those of destroyed clusters, use `raftcluster events`.
     """
-    found = control().audit(limit + 1)
+    found = plain(control().audit(limit + 1))
     output.result(found[:limit], output.records(*AUDIT_COLUMNS))
     if len(found) > limit:
         note_older_changes()
@@ -107,13 +110,13 @@ def logs(
     elif since is not None and since > time.time():
         progress(f"warning: --since is in the future; it is now {output.moment(time.time() * 1000)}")
     silent = set[str]()
-    source = full_control().logs(since, follow=follow) if all_nodes else _own_log(since, follow)
+    source = control().logs(since, follow=follow) if all_nodes else _own_log(since, follow)
     batches = _with_notices(source, silent)
     if any(each is not None for each in selection.values()):
         batches = raftcluster.select_logs(batches, **selection)
     if form is None:
         for batch in batches:
-            _print_entries(batch["entries"], all_nodes)
+            _print_entries(batch.entries, all_nodes)
     else:
         for line in (raftcluster.postgrey_lines if form == "postgrey" else raftcluster.postgreyreport_lines)(batches):
             output.echo(line)
@@ -121,7 +124,7 @@ def logs(
         ctx.exit(raftcluster.Unavailable.exit_code)
 
 
-def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
+def _own_log(since: float | None, follow: bool) -> Iterator[Batch]:
     """Yield this node's mail log directly from its files, so that the node need not be running.
 
     Users who cannot read the files, such as members of the `--change-group`, get the log from the node instead.
@@ -131,28 +134,29 @@ def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
         log = raftcluster.read_logs(data_directory(), since, follow=follow)
     except raftcluster.MissingPrivilege as refusal:
         try:
-            yield from full_control()._own_logs(since, follow=follow)  # noqa: SLF001
+            yield from control()._own_logs(since, follow=follow)  # noqa: SLF001
         except raftcluster.NotRunning:
             raise refusal from None
     else:
-        yield from (each.to_value() for each in log)
+        yield from log
 
 
-def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Iterator[Mapping[str, Any]]:
+def _with_notices(batches: Iterable[Batch], silent: set[str]) -> Iterator[Batch]:
     """Yield `batches` unchanged, printing a notice whenever a member stops or resumes answering.
 
     The set `silent` is kept up to date with the members that are not answering.
     """
     for batch in batches:
-        for node, reason in batch["notices"]:
+        for node, reason in batch.notices:
             silent.add(node) if reason else silent.discard(node)
             what = f"is not responding: {output.text(reason)}" if reason else "is responding again"
             output.echo(f"{output.text(node)} {what}", err=True)
         yield batch
 
 
-def _print_entries(entries: Iterable[Sequence[Any]], with_node: bool) -> None:
-    for node, entry in entries:
+def _print_entries(entries: Iterable[Logged], with_node: bool) -> None:
+    for node, logged in entries:
+        entry = logged.record()
         if output.is_json():
             output.as_json({"node": node, **entry})
             continue

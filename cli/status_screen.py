@@ -10,10 +10,10 @@ import time
 import click
 
 import raftcluster
+from raftcluster.assembly.client import Client
 from raftcluster.cli import output
 from raftcluster.cli.no_answer import explaining_errors
 from raftcluster.errors import RaftclusterError
-from raftcluster.server.admin import ClusterClient
 from raftcluster.status import MemberRow, NodeStatus
 
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
@@ -21,7 +21,7 @@ _HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
 _COLORS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red"}
 
 
-def watch_screen(client: ClusterClient, first: NodeStatus) -> None:
+def watch_screen(client: Client, first: NodeStatus) -> None:
     """Display the node's status every second until Ctrl-C, starting with `first`."""
     before = first
     then = time.monotonic()

@@ -39,7 +39,7 @@ def verify(ctx: click.Context, within: float | None, offline: bool, app: str | N
     found: Mapping[str, Any] = (
         raftcluster.scrub(data_directory(), **load_app(app, "machines", "extensions")).values()
         if offline
-        else control().verify(deadline=_UNLIMITED_SECONDS if within is None else within, progress=progress)
+        else control().verify(deadline=_UNLIMITED_SECONDS if within is None else within, progress=progress).values()
     )
     warn_of_unchecked_mail(found)
     output.result(found, _show)

@@ -92,7 +92,7 @@ class Handler:
 
 
 def main(socket: str, host: str, port: int, maildir: str) -> None:
-    # The cluster's setting `on_unavailable` takes the place of this one as soon as the worker has reached its node.
+    # While the node does not answer, mail is deferred, whatever the cluster's setting `on_unavailable` says.
     with Worker(socket, on_unavailable="defer") as worker:
         handler = Handler(worker, Maildir(maildir))
         worker.config.apply("smtpd/", handler.configure)

@@ -60,7 +60,7 @@ class Host:
     def join(self, member: Host) -> None:
         """Make this host's data directory, with an invitation from `member`."""
         address = next(row["address"] for row in member.control.status()["members"] if row["name"] == member.name)
-        self.create(address, member.control.members.invite(self.name)["token"])
+        self.create(address, str(member.control.members.invite(self.name)))
 
     def create(self, first: str = "", token: str = "") -> None:
         """Make the data directory of a new cluster, or with a token that of a member which joins at `first`."""

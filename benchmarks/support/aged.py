@@ -68,7 +68,7 @@ def try_checkpoint(directory: Path) -> bool:
     with suppress(RaftclusterError):
         client = Client(directory / "control.sock")
         features = client.members.features()
-        if features and all(feature["enabled"] for feature in features):
+        if features and all(feature.enabled for feature in features):
             return bool(list(client.stream("backup")))
     return False
 

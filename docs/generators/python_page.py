@@ -14,6 +14,7 @@ from pathlib import Path
 
 import raftcluster
 from docs.generators.anchors import Anchors
+from docs.generators.python_callers import callers
 from docs.generators.python_docstring import argument_names, to_line, to_markdown
 from docs.generators.python_source import Definition, Function, find
 from tests.support.checkout import ROOT
@@ -30,6 +31,8 @@ NOTATION = """## Notation
 
 * Names are relative to the package `raftcluster`: `objects.Queue` is `raftcluster.objects.Queue`.
 * A name that begins with `node.` is an attribute of a `Node`.
+* A `Worker` and a `Client` have the calls of a `Node`. "Callers" says who may make each of them.
+  A `Client` of root or of the node's user may make all. That of another user needs one of the groups that are named.
 * Times are in seconds, unless the text gives another unit.
 * A lower-case name after "see" is a module. The docstring of that module has the details.
 * A method that is listed under "For asyncio" is the awaitable form of the method without the first `a`.
@@ -234,8 +237,7 @@ AREAS = (
     Area(
         page="types",
         title="Types of results",
-        purpose="Use these names to annotate what calls return. Only the library creates their instances. A type whose "
-        "name ends in `Dict` is the form in which a `Worker` or a `Client` returns a result.",
+        purpose="Use these names to annotate what calls return. Only the library creates their instances.",
         guide="[the guide to embedding](../../python/embed.md)",
         names=" ".join(f"types.{name}" for name in vars(raftcluster.types)["__all__"]),
     ),
@@ -259,6 +261,7 @@ PARTS = {
     "node.maillog": "mail.maillog.api.MailLog",
 }
 """The definitions of those names that are not exported themselves."""
+HANDLES = ("Worker", "Client")
 METHODS_OF_TYPES = ("close", "aclose")
 """The methods that the entries of `raftcluster.types` show beside their fields and operators."""
 CONSTRUCTED = """
@@ -301,13 +304,23 @@ def members(name: str) -> dict[str, Definition]:
 
     def collect(owner: Definition) -> dict[str, Definition]:
         inherited = [collect(base) for base in owner.bases() if base.node not in listed]
-        return {key: each for part in [*inherited, owner.members()] for key, each in part.items()}
+        declared = {key: each for part in inherited for key, each in part.items()}
+        return declared | {
+            key: each for key, each in owner.members().items() if each.doc or not _is_abstract(declared, key)
+        }
 
     shown = {"__call__", *OPERATORS, *(["__init__"] if name in CONSTRUCTED.split() else [])}
     found = collect(definition(name)) if isinstance(definition(name).node, ast.ClassDef) else {}
+    if name in HANDLES:  # The calls that they share with a node are shown once, there.
+        shared = {*members("Node"), "alogs"}
+        found = {key: each for key, each in found.items() if key in ("__init__", "close") or key not in shared}
     if name.startswith("types."):
         found = {key: each for key, each in found.items() if each.is_field or key in (*METHODS_OF_TYPES, *shown)}
     return {key: each for key, each in found.items() if key in shown or not key.startswith("_")}
+
+
+def _is_abstract(found: dict[str, Definition], key: str) -> bool:
+    return key in found and "abstractmethod" in found[key].decorators
 
 
 def twins(found: dict[str, Definition]) -> list[str]:
@@ -353,6 +366,7 @@ def _method(owner: str, key: str, method: Definition) -> Iterator[str]:
         yield f"### `{owner}.{key}`"
         yield _signature("x" if key == "__call__" else key, method)
     yield to_markdown(method.doc)
+    yield callers(owner, key)
 
 
 def _field(field: Definition) -> str:

@@ -250,33 +250,33 @@ class HeldMail:
         cursor = ""
         while True:
             page = self._quarantine.search(cursor, recipient=recipient, exact=True, consistency="linearizable")
-            for message in page["messages"]:
-                if message["malware"] or (before and message["id"] >= before):
+            for message in page.messages:
+                if message.malware or (before and message.id >= before):
                     continue
                 try:
-                    recipients = self._quarantine.show(message["id"])["recipients"]
+                    recipients = self._quarantine.show(message.id).recipients
                 except UnknownMessage:  # It has expired since the search.
                     continue
                 copies: dict[str, Copy] = {}
                 for each in recipients:
-                    address = each["address"].decode(errors="replace")
+                    address = each.address.decode(errors="replace")
                     copy = Copy(
-                        id=message["id"],
-                        number=each["number"],
+                        id=message.id,
+                        number=each.number,
                         address=address,
                         mailbox=self._settings.mailbox_of(address),
-                        state=each["state"],
-                        holder=message["node"],
-                        captured=message["captured"],
-                        sender=describe_sender(message["from_header"], message["sender"].decode(errors="replace")),
-                        subject=shortened(visible(message["subject"])) or "(no subject)",
-                        is_banned=message["why"].lower().startswith("x-amavis-alert: banned"),
+                        state=each.state,
+                        holder=message.node,
+                        captured=message.captured,
+                        sender=describe_sender(message.from_header, message.sender.decode(errors="replace")),
+                        subject=shortened(visible(message.subject)) or "(no subject)",
+                        is_banned=message.why.lower().startswith("x-amavis-alert: banned"),
                     )
                     # A message can name a mailbox twice, as ann@ and ann+shop@. One delivery is enough for both.
                     if (name := copy.mailbox or address) not in copies or copy.state == "delivered":
                         copies[name] = copy
                 yield from copies.values()
-            if not (cursor := page["next"]):
+            if not (cursor := page.next):
                 return
 
     def copies_for(self, link: Link, before: str = "") -> Iterator[Copy]:
@@ -292,7 +292,7 @@ class HeldMail:
 
     def link_seconds(self) -> float:
         """Return how long a link works. By default, it outlasts the mail that its digest lists."""
-        return self._settings.link_days * 86400 or self._quarantine.settings()["retention"]
+        return self._settings.link_days * 86400 or self._quarantine.settings().retention
 
     def release(self, copy: Copy) -> str:
         """Release a copy unless it is dangerous, and return a key of `OUTCOMES`."""
@@ -608,7 +608,7 @@ class Sender:
         """Return a key's value as `kind`, and its revision."""
         entry = self._worker.config.entry(key, consistency="linearizable")
         try:
-            return (msgspec.convert(entry["value"], kind), entry["revision"]) if entry else (default, 0)
+            return (msgspec.convert(entry.value, kind), entry.revision) if entry else (default, 0)
         except msgspec.ValidationError as error:
             sys.exit(f"the key {key} is not this program's: {error}; delete it to start afresh")
 

@@ -27,22 +27,24 @@ def has_value(client: Client, key: str, value: Value, node: str | None, *, is_lo
         node: The name of the node whose override to check, or None for the cluster-wide value.
         is_local: Check the node's local keys instead of the cluster's.
     """
-    found: Mapping[str, Any] | None
     if is_local:
-        found = (
-            {"value": client.config.get(key)} if key.startswith("local/") and key in client.config.keys(key) else None
-        )
+        if not key.startswith("local/") or key not in client.config.keys(key):
+            return False
+        found = client.config.get(key)
     else:
-        found = client.config.entry(key if node is None else override(node, key), consistency="linearizable")
+        entry = client.config.entry(key if node is None else override(node, key), consistency="linearizable")
+        if entry is None:
+            return False
+        found = entry.value
     try:
-        return found is not None and canonical(found["value"]) == canonical(value)
+        return canonical(found) == canonical(value)
     except (ValueError, OverflowError, RecursionError):  # No key can hold this value; the change will report why.
         return False
 
 
 def has_settings(client: Client, wanted: Mapping[str, Value]) -> bool:
     """Return True if `client.greylist.configure(wanted)` would leave the settings as they are."""
-    current = dict(client.greylist.settings(consistency="linearizable"))
+    current = client.greylist.settings(consistency="linearizable").values()
     defaults = Settings().values()
 
     def holds(name: str, value: Value) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.calls.node_client import wait_for_result
 from raftcluster.errors import RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.arguments import invalid
@@ -16,7 +17,7 @@ from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.install_advice import PROMETHEUS_CLIENT, install_command
 from raftcluster.internal.throttling.quiet_log import QuietLog
-from raftcluster.server.api import METRICS, NodeApi
+from raftcluster.server.api import CALLS, METRICS
 
 if TYPE_CHECKING:
     from raftcluster.assembly.client import Client
@@ -96,7 +97,7 @@ def _up_family(states: list[Sample]) -> Family:
 
 def _reader(source: object) -> Callable[[], list[Family]]:
     """Return the function that reads the metrics of `source`. Raises `Rejected` for a source of the wrong type."""
-    if isinstance(source, NodeApi):
+    if isinstance(source, RemoteNode):
         return partial(_read_remote, source)
 
     from raftcluster.node.node import CoreNode
@@ -115,8 +116,9 @@ def _reader(source: object) -> Callable[[], list[Family]]:
     raise invalid("sources", source, "give a Node, a Service, a Worker or a Client")
 
 
-def _read_remote(source: NodeApi) -> list[Family]:
+def _read_remote(source: RemoteNode) -> list[Family]:
     client = internals(source)
+    client.know(CALLS)
     outgoing = client.outgoing(METRICS.name, {}, None)
     outgoing = outgoing._replace(seconds=ANSWER_SECONDS, max_seconds=ANSWER_SECONDS, patience=PATIENCE_SECONDS)
     return list(wait_for_result(client, outgoing))

@@ -9,28 +9,35 @@
 
 When the node restarts, the worker reconnects and retries its pending calls with the same request ids, so each takes
 effect only once. The exceptions are `quarantine.release`, `quarantine.release_many` and `greylist.renew_exemptions`,
-which cannot be retried and raise `OutcomeUnknown`. Structured results arrive as dicts, except for verdicts and leases.
+which cannot be retried and raise `OutcomeUnknown`.
 """
 
 from __future__ import annotations
 
 import os
-from typing import Literal
+from typing import Literal, NoReturn
 
-from raftcluster.mail.greylist import remote as greylist
-from raftcluster.mail.greylist.worker import WorkerGreylist
+# The parts that a worker may use are imported now. A later import would fail after a chroot, and mix two versions after
+# an upgrade of the package.
+import raftcluster.config.worker
+import raftcluster.leases.remote
+import raftcluster.mail.greylist.worker
+import raftcluster.mail.quarantine.remote
+import raftcluster.notifications.remote
+import raftcluster.server.api  # noqa: F401
+from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.mail.maillog import remote as maillog
 from raftcluster.mail.maillog.worker import WorkerMailLog
-from raftcluster.mail.quarantine import remote as quarantine
-from raftcluster.server.worker import CoreWorker
+from raftcluster.server.socket_clients import LastingClient
 
 
-class Worker(CoreWorker):
+class Worker(RemoteNode):
     """A node's API in another process on the same host.
 
-    A worker provides `config`, `lease`, `notifications`, `greylist`, `quarantine` and `maillog`, and handles of
-    replicated objects accept it in place of a node. Every method may be called from any thread. All methods block,
-    except the asyncio ones, whose names start with `a`.
+    The calls are those of `Node` and its parts, with the same signatures, results and errors, and handles of replicated
+    objects accept a worker in place of a node. A call that administers the cluster, such as `members.invite`, raises
+    `MissingPrivilege`: make it with a `Client`. Every method may be called from any thread. All methods block, except
+    the asyncio ones, whose names start with `a`.
 
     A worker connects on its first call, and reconnects in a forked child. Leases, streams and the functions passed to
     `config.apply` stay with the parent. A worker cannot be pickled, so a process that is not forked must create its
@@ -40,7 +47,7 @@ class Worker(CoreWorker):
     the code `without-mail`.
     """
 
-    greylist: WorkerGreylist
+    _client: LastingClient
 
     def __init__(
         self,
@@ -48,7 +55,7 @@ class Worker(CoreWorker):
         *,
         timeout: float | None = None,
         patience: float | None = None,
-        on_unavailable: Literal["pass", "defer"] = "pass",
+        on_unavailable: Literal["pass", "defer"] | None = None,
     ) -> None:
         """Create a worker, without connecting. It connects on its first call.
 
@@ -60,14 +67,18 @@ class Worker(CoreWorker):
                 checks also keep their own default deadlines.
             patience: How many seconds a call waits for a node that is down before it raises `NotRunning`. This also
                 applies to the calls of a handle. By default, a call waits until its deadline.
-            on_unavailable: The answer to a check while the node is unavailable, as long as this application has never
-                reached the node. After that, the greylist setting of the same name applies.
+            on_unavailable: The verdict of a check that the node does not answer. By default, the last known value of
+                the greylist setting of that name applies, and mail passes until the node has first been reached.
 
         Raises:
             Rejected: `on_unavailable` is neither `pass` nor `defer`.
         """
-        super().__init__(path, timeout=timeout, patience=patience)
-        self._client.know(greylist.CALLS, maillog.CALLS, quarantine.CALLS)
-        self.greylist = WorkerGreylist(self._client, on_unavailable)
+        super().__init__(LastingClient(path, timeout, patience, self._on_fork), on_unavailable)
+        self._client.know(maillog.CALLS)
         self.maillog = WorkerMailLog(self._client)
-        self.quarantine = quarantine.RemoteQuarantine(self._client)
+        # A part registers the deadlines and errors of its calls, which `call` and `propose` need too.
+        for part in ("config", "lease", "notifications", "greylist", "quarantine", "_objects"):
+            getattr(self, part)
+
+    def __reduce__(self) -> NoReturn:
+        self._client.__reduce__()

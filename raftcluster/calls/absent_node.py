@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from raftcluster.calls.socket_path import WORKERS
+from raftcluster.calls.socket_path import CONTROL, WORKERS
 
 _NETWORK_ADDRESS: Final = re.compile(r"\w+://.*|[^/]*:[0-9]+")
 _WORKER_SOCKET: Final = "the path that the node was given as Service(..., workers=PATH) or `serve --workers PATH`"
@@ -20,6 +20,7 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
     The caller is either a worker or a client of the control socket. `is_silent` means that a process is listening on
     the socket, but has not sent anything.
     """
+    is_worker = is_worker and os.path.basename(path) != CONTROL  # A `Client` has a lasting connection too.
     wanted = _WORKER_SOCKET if is_worker else "the node's data directory"
     if _NETWORK_ADDRESS.fullmatch(path):
         return f"this is a network address, but only a node on the same host can be called: give {wanted}"

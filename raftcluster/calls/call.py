@@ -133,6 +133,11 @@ class SocketCall(Call):
 
     A retry does not apply the call's commands twice, but it does repeat any other side effects.
     """
+    waits: str = ""
+    """The name of an argument that says how many seconds the node waits for something, in addition to its own work.
+
+    The client allows that much more time, and never derives the argument from its own timeout.
+    """
     shortcut: Shortcut | None = None
     run_in_loop: Run | None = None
     """The asyncio version of `run`. It lets the socket's event loop execute a read without using a thread.
@@ -195,12 +200,12 @@ class SocketCall(Call):
     @property
     def takes_deadline(self) -> bool:
         """True if the call has a `deadline` keyword argument, which clients use to pass their timeout to the node."""
-        return "deadline" in self._defaults
+        return "deadline" in self._defaults and not self.waits
 
     @property
     def seconds(self) -> float | None:
         """The call's default timeout in seconds, or None if it has no fixed one."""
-        if not self.repeatable:
+        if not self.repeatable or self.waits:
             return None
         if self.is_brief:
             return limits.CALL_SECONDS + _LATE_ANSWER_SECONDS

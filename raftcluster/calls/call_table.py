@@ -1,24 +1,22 @@
 """Call tables, in which each call is declared once for both the node that executes it and the clients that make it.
 
-A feature's table is usually in its `remote` module. One line there adds a call to the table and generates the client's
-methods:
+The node's method declares an operation: its parameters, its docstring and the type of its result. One line in the
+feature's `remote` module offers it to other processes. That line says who may make the call, and generates the methods
+that `Worker` and `Client` share:
 
     CALLS = CallTable()
 
     class RemoteConfig(ApiPart):
-        get, aget = CALLS.call("config.get", Config.get, right="change")    # like the node's method
-        log, alog = CALLS.listed("config.log", Config.log, returns=...)     # a long result, sent item by item
-        watch, awatch = CALLS.stream("config.watch", Config.watch, ...)     # an iterator
-
-        @CALLS.declared("config.verify")                                    # without importing the node's method
-        def verify(self) -> ProofDict: ...
+        get, aget = CALLS.call("config.get", Config.get, right="change")
+        log, alog = CALLS.listed("config.log", Config.log, right="change")   # a long result, sent item by item
+        watch, awatch = CALLS.stream("config.watch", Config.watch)           # an iterator
 
 A call is executed by its owner: the node for the core's calls, and otherwise the extension that has the table. The
-call's name is the attribute path of the owner's method, unless the declaration provides a function
-`run(owner, **arguments)`, or the `part` that has the method.
+call's name is the attribute path of the owner's method, unless the line provides a function `run(owner, **arguments)`,
+or the `part` that has the method.
 
-Arguments and results are plain values, so records arrive as dicts. `returns=` specifies
-their `TypedDict`, which a test compares with the record.
+Arguments and results travel as plain values. The client turns a result back into the node's records, guided by the
+method's return annotation. The names in that annotation must therefore be imported at run time.
 """
 
 from __future__ import annotations
@@ -26,15 +24,17 @@ from __future__ import annotations
 import inspect
 import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from functools import update_wrapper, wraps
+from functools import cache, update_wrapper, wraps
 from operator import attrgetter
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, overload
+from types import SimpleNamespace
+from typing import Any, Concatenate, Final, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, get_type_hints
 
 from raftcluster.calls.call import Resumption, Right, Run, SocketCall
-from raftcluster.calls.remote_stream import StreamClient, listing
+from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration, StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
+from raftcluster.internal.records import Decoder, decoder
 from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
 from raftcluster.internal.waiting.call_threads import in_thread
@@ -51,19 +51,13 @@ _MAX_CACHED_PATTERNS: Final = 64
 """Maximum number of valid argument patterns (positional count and keyword names) that each method caches."""
 
 
-class Returns(Generic[T]):
-    """Names the type of a result for type checkers, as in `Returns[list[MemberDict]]`."""
+class CallFields(TypedDict, total=False):
+    """The options of a call declaration. All but the last five are fields of `SocketCall`."""
 
-
-class _DeclaredFields(TypedDict, total=False):
     right: Right | None
-    part: Callable[[Any], Any]
-
-
-class CallFields(_DeclaredFields, total=False):
-    """The options of a call declaration. All but the last four are fields of `SocketCall`."""
-
     workers: bool
+    part: Callable[[Any], Any]
+    waits: str
     redact: Run
     restrict: Run
     repeatable: bool
@@ -72,6 +66,8 @@ class CallFields(_DeclaredFields, total=False):
     run_in_loop: Run
     prepare: Callable[[Any, dict[str, Any]], dict[str, Value]]
     """Converts the arguments to plain values in the client, given the `ApiPart` and the arguments by name."""
+    decode: Decoder
+    """Converts the result in the client, if what the node sends is not the plain form of the annotated type."""
     check: Callable[[Any], None]
     """Raises `Incomplete` in the client for the report of a bulk call. An error from the node could not carry it."""
     has_default: bool
@@ -83,7 +79,7 @@ class CallFields(_DeclaredFields, total=False):
     """
 
 
-_CLIENT_FIELDS: Final = ("prepare", "check", "has_default", "sends_consistency")
+_CLIENT_FIELDS: Final = ("prepare", "decode", "check", "has_default", "sends_consistency")
 _Binder = Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]
 
 
@@ -101,8 +97,13 @@ class ApiPart:
 class CallTable:
     """The calls of one feature. See `SocketCall` and `CallFields` for the options with which a call is declared."""
 
-    def __init__(self, errors: Mapping[str, type[RaftclusterError]] | None = None) -> None:
-        """Create a table. `errors` maps codes to the feature's error classes, which clients then raise."""
+    def __init__(self, errors: Mapping[str, type[RaftclusterError]] | None = None, *, workers: bool = True) -> None:
+        """Create a table.
+
+        `errors` maps codes to the feature's error classes, which clients then raise. `workers` is the default of that
+        option for the calls that get a method.
+        """
+        self._workers = workers
         self.errors = errors or {}
         self._calls: dict[str, SocketCall] = {}
 
@@ -114,33 +115,9 @@ class CallTable:
         self._calls[call.name] = call
         return call
 
-    @overload
-    def call(
-        self,
-        name: str,
-        api: Api[P, object],
-        run: Run | None = None,
-        *,
-        returns: type[Returns[T]],
-        **fields: Unpack[CallFields],
-    ) -> Methods[P, T]: ...
-    @overload
-    def call(
-        self, name: str, api: Api[P, T], run: Run | None = None, **fields: Unpack[CallFields]
-    ) -> Methods[P, T]: ...
-    def call(
-        self,
-        name: str,
-        api: Api[P, object],
-        run: Run | None = None,
-        *,
-        returns: Any = None,
-        **fields: Unpack[CallFields],
-    ) -> Methods[P, Any]:
-        """Add a call. Return a client method with the parameters and docstring of `api`, and its asyncio version.
-
-        `returns` is required if the result of `api` contains records, which arrive as dicts.
-        """
+    def call(self, name: str, api: Api[P, T], run: Run | None = None, **fields: Unpack[CallFields]) -> Methods[P, T]:
+        """Add a call. Return a client method with the signature and docstring of `api`, and its asyncio version."""
+        decode = fields.get("decode")
         prepare = fields.get("prepare")
         check = fields.get("check")
         has_default = fields.get("has_default")
@@ -150,17 +127,20 @@ class CallTable:
             by_name = _with_consistency(by_name, inspect.signature(api).parameters["consistency"].default)
         self._add(name, api, run, fields)
 
+        def finish(value: Value) -> Any:
+            result = (decode or result_decoder(api))(value)
+            if check is not None:
+                check(result)
+            return result
+
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
             if prepare is not None:
                 given = prepare(self, given)
             if has_default and "default" in given:
                 result = _client(self).call(name, **{**given, "default": _NOT_SET})
-                return given["default"] if _is_not_set(result) else result
-            result = _client(self).call(name, **given)
-            if check is not None:
-                check(result)
-            return result
+                return given["default"] if _is_not_set(result) else finish(result)
+            return finish(_client(self).request(name, given, None))
 
         async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
@@ -168,21 +148,17 @@ class CallTable:
                 given = await in_thread(prepare, self, given) if self._prepares_slowly() else prepare(self, given)
             if has_default and "default" in given:
                 result = await _client(self).acall(name, **{**given, "default": _NOT_SET})
-                return given["default"] if _is_not_set(result) else result
-            result = await _client(self).acall(name, **given)
-            if check is not None:
-                check(result)
-            return result
+                return given["default"] if _is_not_set(result) else finish(result)
+            return finish(await _client(self).arequest(name, given, None))
 
-        return _like(api, method, returns), _like(api, amethod, returns)
+        return _like(api, method), _like(api, amethod)
 
     def listed(
         self,
         name: str,
-        api: Api[P, object],
+        api: Api[P, T],
         run: Run | None = None,
         *,
-        returns: type[Returns[T]],
         to_result: Callable[[Sequence[Value]], Value] = list,
         **fields: Unpack[CallFields],
     ) -> Methods[P, T]:
@@ -194,48 +170,64 @@ class CallTable:
         by_name = _binder(api)
 
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
-            return to_result(listing(_client(self), call, by_name(arguments, more)))
+            return result_decoder(api)(to_result(listing(_client(self), call, by_name(arguments, more))))
 
-        blocking = _like(api, method, returns)
+        blocking = _like(api, method)
         return blocking, twin(blocking)
 
     def stream(
-        self, name: str, api: Api[P, object], *, yields: type[Returns[T]], **fields: Unpack[CallFields]
+        self, name: str, api: Api[P, Iterator[T]], run: Run | None = None, **fields: Unpack[CallFields]
     ) -> tuple[Api[P, Iteration[T]], Api[P, AsyncIteration[T]]]:
         """Add a streaming call, and return methods that iterate over it. Closing the iterator ends the stream."""
-        self._add(name, api, None, {**fields, "is_stream": True})
+        call = self._add(name, api, run, {**fields, "is_stream": True})
         by_name = _binder(api)
+
+        def cursor(owner: Any, given: dict[str, Value]) -> RemoteCursor:
+            (item,) = get_args(result_type(api))
+            return RemoteCursor(_client(owner), call, given, decode=decoder(item))
 
         @wraps(api)
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Iteration[Value]:
-            return _client(self).stream(name, **by_name(arguments, more))
+            return RemoteIteration(cursor(self, by_name(arguments, more)))
 
         @wraps(api)
         def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> AsyncIteration[Value]:
-            return _client(self).astream(name, **by_name(arguments, more))
+            return AsyncRemoteIteration(cursor(self, by_name(arguments, more)))
 
         return method, amethod
 
     def _add(self, name: str, api: Run, run: Run | None, fields: Mapping[str, Any]) -> SocketCall:
-        return self.add(
-            SocketCall(
-                name,
-                api=api,
-                run=run,
-                **{key: value for key, value in fields.items() if key not in _CLIENT_FIELDS},
-            )
-        )
+        options = {key: value for key, value in fields.items() if key not in _CLIENT_FIELDS}
+        options.setdefault("workers", self._workers)
+        return self.add(SocketCall(name, api=api, run=run, **options))
 
-    def declared(
-        self, name: str, run: Run | None = None, *, workers: bool = False, **fields: Unpack[_DeclaredFields]
-    ) -> Callable[[Callable[Concatenate[Any, P], T]], Callable[Concatenate[Any, P], T]]:
-        """Return a decorator that turns a method without a body into a call. By default, workers may not make it."""
 
-        def decorate(declaration: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-            method, _ = self.call(name, declaration, run, workers=workers, **fields)
-            return method
+def result_type(api: Run) -> Any:
+    """Return the annotated type of the result of `api`. Its parameters may have types that are not imported."""
+    only_result = SimpleNamespace(__annotations__={"return": api.__annotations__["return"]})
+    return get_type_hints(only_result, inspect.unwrap(api).__globals__)["return"]
 
-        return decorate
+
+@cache
+def result_decoder(api: Run) -> Decoder:
+    """Return the decoder for the results of `api`. It is built on first use, so that clients start quickly."""
+    return decoder(result_type(api))
+
+
+def declared_by(api: Api[P, T]) -> Callable[[Callable[[Any, dict[str, Any]], T]], Api[P, T]]:
+    """Return a decorator for a client method that does more than make one call.
+
+    The method gets the signature and docstring of `api`. Its body receives a dict of the arguments that were given.
+    """
+    by_name = _binder(api)
+
+    def decorate(body: Callable[[Any, dict[str, Any]], T]) -> Api[P, T]:
+        def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> T:
+            return body(self, by_name(arguments, more))
+
+        return _like(api, method)
+
+    return decorate
 
 
 def if_node_answers(part: ApiPart, arguments: dict[str, Any]) -> dict[str, Value]:
@@ -254,21 +246,16 @@ def _is_not_set(result: Value) -> bool:
     return type(result) is bytes and result == _NOT_SET
 
 
-def _like(api: Run, method: F, returns: Any) -> F:
+def _like(api: Run, method: F) -> F:
     """Give a client method the name, docstring and parameters of `api`.
 
     If `api` uses up a request id in a `once` block, the method is marked as doing the same.
     """
-    like = update_wrapper(draws_one_id(method) if is_drawing(api) else method, api)
-    if returns is not None:
-        (result,) = get_args(returns)
-        like.__annotations__ = {**api.__annotations__, "return": result}
-    return cast(F, like)
+    return cast(F, update_wrapper(draws_one_id(method) if is_drawing(api) else method, api))
 
 
 def _client(owner: Any) -> StreamClient:
-    """Return the client of `owner` if it is an `ApiPart`, or else `owner`, which is a client itself."""
-    return getattr(owner, "_client", owner)  # type: ignore[no-any-return]
+    return owner._client  # type: ignore[no-any-return]  # noqa: SLF001
 
 
 def _local_by_default(name: str) -> Run:

@@ -22,6 +22,7 @@ from raftcluster.calls.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.records import Decoder, unchanged
 from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Idle, Iteration
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
@@ -42,7 +43,13 @@ class RemoteCursor:
     """A `Cursor` and an `AwaitedCursor` over the items of one stream."""
 
     def __init__(
-        self, client: NodeClient, call: SocketCall, arguments: dict[str, Value], origin: Origin | None = None
+        self,
+        client: NodeClient,
+        call: SocketCall,
+        arguments: dict[str, Value],
+        origin: Origin | None = None,
+        *,
+        decode: Decoder = unchanged,
     ) -> None:
         self.on_item: Callable[[], None] = lambda: None
         """Called on the connection's thread when there is something to take."""
@@ -52,6 +59,7 @@ class RemoteCursor:
         self._call = call
         self._arguments = arguments
         self._origin = origin
+        self._decode = decode
         self._connection: NodeConnection | None = None
         self._number = 0
         self._received: deque[tuple[int, Value]] = deque()
@@ -110,7 +118,7 @@ class RemoteCursor:
         if (may_be_paused or self._taken == limits.WORKER_WINDOW // 2) and (connection := self._connection):
             connection.notify(self._number, MORE, self._taken)
             self._taken = 0
-        return item
+        return self._decode(item)
 
     def fetch(self) -> Idle | None:
         """Return None if an item is ready, or else `Idle`. Raises the node's error, or `_End`. See `Cursor`."""
@@ -229,6 +237,11 @@ class AsyncRemoteIteration(AsyncIteration[Value]):
 
 class StreamClient(NodeClient):
     """A client that also reads streams."""
+
+    @property
+    def lasting(self) -> StreamClient:
+        """The client for work that needs a connection which stays open, such as leases, callbacks and checks."""
+        return self
 
     def stream(self, method: str, **arguments: Value) -> RemoteIteration:
         """Return an iterator over the items of a stream, until the node ends the stream or the iterator is closed."""

@@ -1,29 +1,38 @@
-"""Remote access to leases. A worker holds and renews its own leases; an administrator can only list leases."""
+"""Leases in another process, which holds and renews its own leases."""
 
 from __future__ import annotations
 
-import builtins
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn
 
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
-from raftcluster.calls.results import (
-    TenureDict,
-)
+from raftcluster.calls.call_table import CallTable
+from raftcluster.calls.remote_lines import RemoteLines
+from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.errors import Forked
 from raftcluster.leases.api import Leases
-from raftcluster.leases.machine import LeaseHeld, LeaseLost
+from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost
 
 CALLS: Final = CallTable({each.code: each for each in (LeaseHeld, LeaseLost)})
 
 
-class RemoteLeases(ApiPart):
-    """`Node.lease` for administrators, who hold no leases."""
+class RemoteLeases(Leases):
+    """`Node.lease` in another process."""
 
-    list, alist = CALLS.call(
-        "lease.list", Leases.list, returns=Returns[builtins.list[TenureDict]], right="read", sends_consistency=True
-    )
+    def __init__(self, client: StreamClient, handle: Any) -> None:
+        """Set up the leases of `handle`, which is a `Worker` or a `Client`."""
+        self._client = client
+        self._remote_host = WorkerLeaseHost(handle)
+        super().__init__(self._remote_host, RemoteLines(client.lasting, NAME))
+
+    # The groups may list the leases, but not read their table.
+    list, alist = CALLS.call("lease.list", Leases.list, right="read", sends_consistency=True)
+
+    def _on_fork(self, handle: Any) -> None:
+        """Leave the leases to the parent of this forked process."""
+        self._remote_host.detach()
+        # Reinitialize in place, because a fork from C may be noticed only during a call on this object.
+        RemoteLeases.__init__(self, self._client, handle)
 
 
 class WorkerLeaseHost:

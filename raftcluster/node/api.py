@@ -1,26 +1,26 @@
-"""The calls that an application can make on a running node. Most of them delegate to one of the node's components."""
+"""The calls that an application can make on a running node. Most of them delegate to one of the node's components.
+
+`Worker` and `Client` take the signatures of their calls from here. To let them start quickly, this module imports the
+components only for type checkers.
+"""
 
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from heapq import merge
 from itertools import islice
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from raftcluster.codec import Value, plain_copy
-from raftcluster.config.api import Config
-from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import InProgress, RaftclusterError, Rejected, Unavailable
 from raftcluster.events.audit import Audited, AuditTrail
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid, to_count
 from raftcluster.internal.closing import Closing
-from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Errors, Host
 from raftcluster.internal.machines.scoped_tables import run_scoped
@@ -30,34 +30,36 @@ from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.request_ids import chosen_id, draws_one_id, request_id
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.internal.waiting.leaders import LeaderCallback, Leaders, LeaderThread
-from raftcluster.leases.api import Leases
-from raftcluster.lifecycle.backup import online
-from raftcluster.lifecycle.backup.file import Summary, save_and_verify
-from raftcluster.lifecycle.backup.schedule import ScheduledBackups
-from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables
-from raftcluster.membership.api import PING_TIMEOUT, POLL_INTERVAL, Members, Tokens, administer
-from raftcluster.membership.certs import Certs
-from raftcluster.membership.joining.node_record import has_mail
-from raftcluster.node.arbiter import ARBITER
-from raftcluster.node.auditor import Auditor
-from raftcluster.node.extensions import Extensions
-from raftcluster.node.leader_view import LeaderView
-from raftcluster.node.membership import NodeMembership
-from raftcluster.node.overview import Overview
-from raftcluster.node.own_vote import OwnVote
-from raftcluster.node.readiness import Readiness
-from raftcluster.node.replication import Replication
-from raftcluster.node.status import StatusReader
-from raftcluster.node.storage import NodeStorage
-from raftcluster.node.teardown import Teardown
-from raftcluster.notifications.api import Notifications
-from raftcluster.objects.api import Objects
 from raftcluster.status import ClusterOverview, NodeStatus
-from raftcluster.storage.directory import DataDirectory
-from raftcluster.transport.mesh import Mesh
-from raftcluster.verification.report import VerificationReport
-from raftcluster.verification.verifier import Verifier
+
+if TYPE_CHECKING:
+    from raftcluster.config.api import Config
+    from raftcluster.consensus.runtime import Runtime
+    from raftcluster.internal.concurrency.supervision import Supervision
+    from raftcluster.leases.api import Leases
+    from raftcluster.lifecycle.backup.file import Summary
+    from raftcluster.lifecycle.backup.schedule import ScheduledBackups
+    from raftcluster.lifecycle.machine_set import MachineSet
+    from raftcluster.membership.api import Members, Tokens
+    from raftcluster.membership.certs import Certs
+    from raftcluster.node.auditor import Auditor
+    from raftcluster.node.extensions import Extensions
+    from raftcluster.node.leader_view import LeaderView
+    from raftcluster.node.membership import NodeMembership
+    from raftcluster.node.overview import Overview
+    from raftcluster.node.own_vote import OwnVote
+    from raftcluster.node.readiness import Readiness
+    from raftcluster.node.replication import Replication
+    from raftcluster.node.status import StatusReader
+    from raftcluster.node.storage import NodeStorage
+    from raftcluster.node.teardown import Teardown
+    from raftcluster.notifications.api import Notifications
+    from raftcluster.objects.api import Objects
+    from raftcluster.storage.directory import DataDirectory
+    from raftcluster.transport.mesh import Mesh
+    from raftcluster.verification.report import VerificationReport
+    from raftcluster.verification.verifier import Verifier
 
 T = TypeVar("T")
 
@@ -108,6 +110,16 @@ class CoreNodeApi(Closing):
     _supervision: Supervision
     _verifier: Verifier
 
+    if TYPE_CHECKING:  # `CoreNode` implements the steps that need more than this module may import.
+
+        def _is_silent(self, member: str) -> bool: ...
+        def _request_transfer(self, target: str | None, author: str, reason: str) -> None: ...
+        def _read_events(self) -> Iterator[dict[str, Any]]: ...
+        def _backup_content(self, *, consistency: Consistency, deadline: float, with_mail: bool) -> Iterator[bytes]: ...
+        def _save_backup(
+            self, path: str | os.PathLike[str], content: Iterable[bytes], progress: Callable[[str], None]
+        ) -> Summary: ...
+
     def wait_ready(self, seconds: float) -> None:
         """Wait until this node has applied everything that the cluster had committed before this call.
 
@@ -151,16 +163,6 @@ class CoreNodeApi(Closing):
     def cluster_id(self) -> str:
         """The id of the node's cluster, as returned by `init`."""
         return str(self._facts["cluster_id"])
-
-    @property
-    def is_arbiter(self) -> bool:
-        """True if this node is an arbiter: it stores everything and votes, but hands off leadership."""
-        return bool(self._facts.get(ARBITER))
-
-    @property
-    def has_mail(self) -> bool:
-        """False if the cluster was created without mail, in which case its nodes have none of the mail features."""
-        return has_mail(self._facts)
 
     @property
     def failure(self) -> RaftclusterError | None:
@@ -400,7 +402,7 @@ class CoreNodeApi(Closing):
         if target is not None and self._is_silent(target):
             text = f"{node} does not answer, so leadership was not moved"
             raise Unavailable(text, subject=str(node), remedy="check `raftcluster status`, and try again")
-        administer(self._runtime, ["transfer", target or ""], author, reason)
+        self._request_transfer(target, author, reason)
         with committed("the request to transfer leadership"):
             if leader := self._leader_view.transfer(before, target, deadline):
                 return leader
@@ -412,15 +414,6 @@ class CoreNodeApi(Closing):
             subject=str(node or "cluster"),
             remedy="check `raftcluster status`, and try again",
         )
-
-    def _is_silent(self, member: str) -> bool:
-        """Return True if `member` is linked but answers no ping. A transfer to it would stop all writes for a while."""
-        since = time.monotonic()
-        while self._runtime.call(lambda _: member in self._mesh.probe(since)):
-            if time.monotonic() - since >= PING_TIMEOUT:
-                return True
-            time.sleep(POLL_INTERVAL)
-        return False
 
     def status(self) -> NodeStatus:
         """Return this node's view of itself and of the cluster, as plain values. This needs no quorum.
@@ -469,6 +462,15 @@ class CoreNodeApi(Closing):
 
     aaudit = twin(audit)
 
+    def events(self) -> list[dict[str, Any]]:
+        """Return the events that this node has recorded, oldest first. This needs no quorum.
+
+        The events and the errors are those of `read_events` for the node's data directory.
+        """
+        return list(self._read_events())
+
+    aevents = twin(events)
+
     def verify(
         self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None
     ) -> VerificationReport:
@@ -489,7 +491,7 @@ class CoreNodeApi(Closing):
             Unavailable: The cluster has no quorum.
         """
         for step in self._verification_steps(deadline):
-            if isinstance(step, VerificationReport):
+            if not isinstance(step, str):
                 return step
             progress(step)
         raise AssertionError("the last step is a report")
@@ -511,8 +513,9 @@ class CoreNodeApi(Closing):
         path: str | os.PathLike[str],
         *,
         consistency: Consistency = "linearizable",
-        deadline: float = online.SECONDS,
+        deadline: float = limits.BACKUP_SECONDS,
         with_mail: bool = True,
+        progress: Callable[[str], None] = lambda text: None,
     ) -> Summary:
         """Write the state of the whole cluster to a new file, and read the file back to check it.
 
@@ -526,6 +529,7 @@ class CoreNodeApi(Closing):
             deadline: How long to wait for that state to reach this node's disk, in seconds.
             with_mail: Include the held messages, and the `RecordedFiles` of other extensions. Any that this host lacks
                 are fetched. With False, the backup contains only their records.
+            progress: Called with a line of text at each step.
 
         Returns:
             A summary of the file's contents.
@@ -539,34 +543,9 @@ class CoreNodeApi(Closing):
             BackupIncomplete: No intact copy of some held messages was available. The file is written without them.
         """
         content = self._backup_content(consistency=consistency, deadline=deadline, with_mail=with_mail)
-        return save_and_verify(path, content)
+        return self._save_backup(path, content, progress)
 
-    def _backup_content(
-        self, *, consistency: Consistency = "linearizable", deadline: float = online.SECONDS, with_mail: bool = True
-    ) -> Iterator[bytes]:
-        """Return a backup as chunks of bytes, for a caller that stores it somewhere other than in a local file.
-
-        The arguments are the same as for `backup`. A read transaction stays open until the last row has been consumed.
-        If the node's tables grow too much in the meantime, the iterator raises `StorageFull`, or `Unavailable` if the
-        caller had stalled.
-
-        Raises:
-            Unavailable: The node cannot provide this consistency within the deadline.
-            Rejected: The cluster is being destroyed.
-            BackupIncomplete: Held messages are missing. The iterator raises this after the last chunk.
-        """
-        schema = self._replication.machines_hello["schema"]
-        return online.content(
-            self._runtime,
-            self._storage.tables,
-            self._facts,
-            schema,
-            self._auditor.post,
-            directory=self._directory.path,
-            files=self._extensions.recorded_files if with_mail else (),
-            consistency=consistency,
-            deadline=deadline,
-        )
+    abackup = twin(backup)
 
     # ---- Destroying the cluster
 
@@ -615,6 +594,8 @@ class CoreNodeApi(Closing):
             reason=reason,
             author=author,
         )
+
+    adestroy = twin(destroy)
 
     def _bury(self, tombstone: bytes, source: str = "a file") -> str:
         """Tear this node down, because its cluster was destroyed while it was away.

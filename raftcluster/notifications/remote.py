@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import builtins
 import weakref
-from operator import itemgetter
+from operator import attrgetter
 from typing import Final, Protocol
 
 from raftcluster.calls.call import Resumption, SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, Origin, RemoteCursor, RemoteIteration, StreamClient
-from raftcluster.calls.results import (
-    NotificationDict,
-)
 from raftcluster.codec import Value
 from raftcluster.errors import NotRunning, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.records import decoder
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind
@@ -58,7 +55,6 @@ class RemoteNotifications(ApiPart):
     list, alist = CALLS.call(
         "notifications.list",
         Notifications.list,
-        returns=Returns[builtins.list[NotificationDict]],
         right="read",
         sends_consistency=True,
     )
@@ -82,13 +78,13 @@ class RemoteNotifications(ApiPart):
 
     def subscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
-    ) -> Iteration[NotificationDict]:
+    ) -> Iteration[Notification]:
         """Subscribe to the stream of notifications. See `Notifications.subscribe`."""
         return RemoteIteration(*self._cursors(consumer, since, batch))
 
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
-    ) -> AsyncIteration[NotificationDict]:
+    ) -> AsyncIteration[Notification]:
         """The asyncio version of `subscribe`, for `async for`."""
         return AsyncRemoteIteration(*self._cursors(consumer, since, batch))
 
@@ -96,7 +92,7 @@ class RemoteNotifications(ApiPart):
         self, consumer: str | None, since: int | None, batch: int
     ) -> tuple[RemoteCursor, ConsumerCursor[Value] | None]:
         if consumer is None:
-            return RemoteCursor(self._client, _FOLLOW, {"since": since}), None
+            return RemoteCursor(self._client, _FOLLOW, {"since": since}, decode=decoder(Notification)), None
         if batch < 1:
             raise Rejected(f"batch={batch} is invalid", subject="batch", remedy="give 1 or more")
 
@@ -120,7 +116,7 @@ class RemoteNotifications(ApiPart):
             return has_reached_node and connection.reconnects
 
         place = Origin("notifications.cursor", {"consumer": consumer})
-        remote = RemoteCursor(self._client, _FOLLOW, {"since": since}, place)
+        remote = RemoteCursor(self._client, _FOLLOW, {"since": since}, place, decode=decoder(Notification))
         items = LateStartCursor(remote, may_retry)
         weakref.finalize(items, remote.close).atexit = False  # The start may succeed just after the reader has closed.
-        return remote, ConsumerCursor(items, itemgetter("position"), advance, aadvance, batch)
+        return remote, ConsumerCursor(items, attrgetter("position"), advance, aadvance, batch)

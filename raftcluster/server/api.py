@@ -1,7 +1,4 @@
-"""The core's calls that both workers and administrators can make.
-
-The calls that only administrators can make are in `admin` and `core_client`.
-"""
+"""The calls behind `propose`, `query`, replicated objects, `on_leader` and the metrics, with their clients."""
 
 from __future__ import annotations
 
@@ -9,32 +6,30 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from uuid import UUID
 
 from raftcluster.calls.call import Resumption, SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_lines import CHANGES, RemoteLines
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_tables import Read, run_query
 from raftcluster.codec import Value
-from raftcluster.config import remote as config
-from raftcluster.errors import FrameError, Rejected
+from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import check_deadline
-from raftcluster.internal.host import Completion, Consistency
+from raftcluster.internal.arguments import check_deadline, invalid
+from raftcluster.internal.host import BatchCompletion, Completion, Consistency
 from raftcluster.internal.plain_arguments import refuse_timedelta
 from raftcluster.internal.private import internals
+from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.leaders import Leaders
 from raftcluster.internal.waiting.lines import Lines
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 from raftcluster.leases import machine as lease
-from raftcluster.leases import remote as leases
 from raftcluster.machine import ReadTables
-from raftcluster.notifications import remote as notifications
-from raftcluster.server import status_api
-from raftcluster.server.status_api import StatusApi
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
@@ -43,8 +38,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 CALLS: Final = CallTable()
-SHARED_TABLES: Final = (CALLS, status_api.CALLS, config.CALLS, leases.CALLS, notifications.CALLS)
-"""The call tables of this module and of the core components that it exposes."""
 
 QUERY_READS: Final = 16_384
 """Maximum number of reads in one worker query. The tick thread does nothing else while it executes them.
@@ -179,9 +172,6 @@ def _metrics(node: CoreNode) -> Value:
 
 METRICS: Final = CALLS.add(SocketCall("status.metrics", api=_metrics, run=_metrics, right="read", is_brief=True))
 CALLS.add(SocketCall(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
-CALLS.add(
-    SocketCall("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True)
-)
 CALLS.add(SocketCall("propose", api=_propose, run=_propose))
 QUERY: Final = CALLS.add(SocketCall("query", api=_rows, run=_rows, run_in_loop=_arows))
 
@@ -228,52 +218,76 @@ class RemoteProposer:
 
         connection.send(self._client.outgoing("propose", self._arguments(machine, command, deadline), id), on_answer)
 
+    def submit_many(
+        self,
+        machine: str,
+        commands: Sequence[Value],
+        callback: BatchCompletion,
+        ids: Sequence[bytes | UUID | None] | None,
+        deadline: float,
+    ) -> None:
+        """Send each command like `submit`, and call `callback` once all of them have an outcome."""
+        check_deadline(deadline)
+        if ids is not None and len(ids) != len(commands):
+            raise invalid("ids", ids, "give one for each command")
+        chosen = [None] * len(commands) if ids is None else [chosen_id(each) for each in ids]
+        self._client.connection().check_room(len(commands))
+        values: list[Value] = [None] * len(commands)
+        errors: dict[int, RaftclusterError] = {}
+        finished = count(1)
+
+        def on_outcome(index: int, value: Value, error: RaftclusterError | None) -> None:
+            values[index] = value
+            if error is not None:
+                errors[index] = error
+            if next(finished) == len(values):
+                callback(values, errors)
+
+        for index, command in enumerate(commands):
+            try:
+                self.submit(machine, command, partial(on_outcome, index), id=chosen[index], deadline=deadline)
+            except RaftclusterError as error:  # The earlier commands are under way, so the call must not raise.
+                on_outcome(index, None, error)
+        if not commands:
+            callback(values, errors)
+
     def _arguments(self, machine: str, command: Value, deadline: float) -> dict[str, Value]:
         return {"machine": machine, "command": command, "deadline": deadline, "caller": self._caller}
 
 
-class _ObjectsSignatures(Protocol):
-    """A copy of the method signatures of `Objects`, so that applications without objects need not import it.
+def _read_object(
+    node: CoreNode,
+    machine: str,
+    version: int,
+    request: Value,
+    *,
+    consistency: Consistency = "linearizable",
+    deadline: float = limits.CALL_SECONDS,
+    caller: bytes | None = None,
+) -> Value:
+    return _objects(node).read(machine, version, request, consistency=consistency, deadline=deadline, caller=caller)
 
-    A test checks that the copy matches the original.
-    """
 
-    def read(
-        self,
-        machine: str,
-        version: int,
-        request: Value,
-        *,
-        consistency: Consistency = "linearizable",
-        deadline: float = limits.CALL_SECONDS,
-        caller: bytes | None = None,
-    ) -> Value:
-        """Execute a handle's read, and return its encoded result.
+def _watch_object(node: CoreNode, machine: str, table: str, since: int) -> Iteration[Value]:
+    return _objects(node).watch(machine, table, since)
 
-        See `Objects.read`.
-        """
 
-    def watch(self, machine: str, table: str, since: int) -> Iteration[Value]:
-        """Return an iterator over the changes of a watched table, starting after the change number `since`.
+class RemoteLeaders(ApiPart):
+    """`Node.leaders` in another process."""
 
-        See `Objects.watch`.
-        """
+    watch, awatch = CALLS.stream("leaders.watch", Leaders.watch, run_in_loop=lambda node: node.leaders.awatch())
 
 
 class RemoteObjects(ApiPart):
     """The node's `Objects`, in another process."""
 
     read, aread = CALLS.call(
-        "objects.read",
-        _ObjectsSignatures.read,
-        part=_objects,
-        run_in_loop=lambda node, **given: _objects(node).aread(**given),
+        "objects.read", _read_object, _read_object, run_in_loop=lambda node, **given: _objects(node).aread(**given)
     )
     watch, awatch = CALLS.stream(
         "objects.watch",
-        _ObjectsSignatures.watch,
-        part=_objects,
-        yields=Returns[Value],
+        _watch_object,
+        _watch_object,
         resumption=Resumption("number"),
         run_in_loop=lambda node, **given: _objects(node).awatch(**given),
     )
@@ -301,48 +315,15 @@ class RemoteObjects(ApiPart):
             lines.close()
 
 
-class NodeApi(StatusApi):
-    """The node's API for another process: the common base of `Client` and `Worker`."""
+class RemoteQueries(ApiPart):
+    """Runs the function of a query in this process, and fetches the rows that it reads from the node."""
 
-    def __init__(self, client: StreamClient) -> None:
-        super().__init__(client)
-        self._client.know(*SHARED_TABLES)
-        self.config = config.RemoteConfig(self._client)
-        self.notifications = notifications.RemoteNotifications(self._client)
-        self._objects = RemoteObjects(self._client)
-
-    def query(
-        self,
-        machine: str,
-        read: Callable[[ReadTables, int], T],
-        *,
-        consistency: Consistency = "linearizable",
-        deadline: float = limits.CALL_SECONDS,
-    ) -> T:
-        """Read the tables of one of the application's own state machines, as `Node.query` does.
-
-        Args:
-            machine: The name of the state machine.
-            read: A function of the tables and the cluster time in milliseconds. It runs in this process, and is re-run
-                for each row or scan that it needs, so it must do nothing but read.
-            consistency: As for `Node.query`.
-            deadline: The timeout for all of the reads together, in seconds.
-
-        Returns:
-            The result of `read`.
-
-        Raises:
-            Rejected: There is no such machine or table, or the machine is built in and has its own methods.
-        """
-        return run_blocking(_query(as_coroutine(self.call), machine, read, consistency, deadline))
+    def query(self, machine: str, read: Callable[[ReadTables, int], T], consistency: Consistency, deadline: float) -> T:
+        """Run a query. `deadline` covers all of its calls together."""
+        return run_blocking(_query(as_coroutine(self._client.call), machine, read, consistency, deadline))
 
     async def aquery(
-        self,
-        machine: str,
-        read: Callable[[ReadTables, int], T],
-        *,
-        consistency: Consistency = "linearizable",
-        deadline: float = limits.CALL_SECONDS,
+        self, machine: str, read: Callable[[ReadTables, int], T], consistency: Consistency, deadline: float
     ) -> T:
         """The asyncio version of `query`. `read` runs in the event loop."""
         check_deadline(deadline)

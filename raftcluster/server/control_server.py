@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING, Any, cast
 from raftcluster.calls.call import Right
 from raftcluster.calls.protocol import CallRequest
 from raftcluster.codec import Value
-from raftcluster.errors import MissingPrivilege, NotRunning
+from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError
+from raftcluster.internal.private import internals
 from raftcluster.lifecycle.forming.empty_host import Waiting
-from raftcluster.server import access, admin
+from raftcluster.server import access
 from raftcluster.server.call_server import CallServer, OfferedCall, offered_calls, user_name
 from raftcluster.server.client_connection import ClientConnection
+from raftcluster.server.node_calls import StatusWatch
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
@@ -45,13 +47,20 @@ class ControlServer(CallServer):
         def status(node: CoreNode) -> Value:
             return {**node.status(), **extra()}
 
-        def watch(node: CoreNode, *, every: float = 1.0) -> admin.StatusWatch:
-            return admin.StatusWatch(lambda: status(node), every)
+        def watch(node: CoreNode, *, every: float = 1.0) -> StatusWatch:
+            return StatusWatch(lambda: status(node), every)
 
         calls = offered_calls(node)
         for name, run in (("status", status), ("status.watch", watch)):
             calls[name] = OfferedCall(replace(calls[name].call, run=run), node)
         super().__init__(node, path, calls, "control")
+
+    def _facts(self) -> dict[str, Value]:
+        """Return the facts about the node, with those for workers, because a `Client` can do all that they can."""
+        try:
+            return {**internals(self._node).extensions.worker_facts(), **super()._facts()}
+        except RaftclusterError:  # An operator needs this socket most while the node is in trouble.
+            return {**self._about, **super()._facts()}
 
 
 class GroupServer(ControlServer):
@@ -71,6 +80,10 @@ class GroupServer(ControlServer):
         grant = self._directory.stat().st_mode | 0o011
         await super()._open(loop)
         self._directory.chmod(grant)
+
+    def _facts(self) -> dict[str, Value]:
+        """Return only the node's own facts. Those that its extensions provide to workers may be confidential."""
+        return CallServer._facts(self)  # noqa: SLF001
 
     def _author(self, connection: ClientConnection) -> str:
         """Return the name of the client's user, as identified by the kernel."""

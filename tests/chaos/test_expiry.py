@@ -72,9 +72,7 @@ def wait_until_renewed(*nodes: Served) -> None:
         with suppress(RaftclusterError):
             status = node.client.status()
             expected = {"member-down"} if len(status["members"]) > len(nodes) else set()
-            is_well = (
-                status["leader"] and {*status["alarms"]} == expected and node.client.certs.show()["pending"] is None
-            )
+            is_well = status["leader"] and {*status["alarms"]} == expected and node.client.certs.show().pending is None
             return bool(is_well and status.get("certificate_days", 0) >= 89 and len(status["voters"]) == len(nodes))
         return False
 

@@ -117,8 +117,8 @@ def test_commands_suggest_the_app_option_when_it_is_missing(folder: Path) -> Non
         a = terminals.start(serve("a"), RAFTCLUSTER_APP=f"{folder}/shop.py:app")
         assert visit(folder / "a") == 1
         assert first.status()["till_open"]
-        assert first.members.facts()["product"] == "shop/1.0"
-        eventually(lambda: any(each["name"] == "shop.coupons" for each in first.members.features()))
+        assert first.members.facts().product == "shop/1.0"
+        eventually(lambda: any(each.name == "shop.coupons" for each in first.members.features()))
 
         invited = commands.run(folder / "a", "invite", "b")
         assert "--node b --app MODULE:NAME\n" in invited.stderr

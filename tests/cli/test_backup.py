@@ -64,7 +64,7 @@ def test_backup_command_writes_a_private_file_owned_by_the_caller(served: Path, 
 
 def test_client_backup_refuses_to_overwrite_a_file(served: Path, tmp_path: Path) -> None:
     client = Client(served / "control.sock")
-    assert client.backup(tmp_path / "file")["cluster"] == "mail"
+    assert client.backup(tmp_path / "file").cluster == "mail"
     with pytest.raises(Refusal, match="already exists"):
         client.backup(tmp_path / "file")
 

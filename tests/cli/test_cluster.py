@@ -104,7 +104,7 @@ def test_config_set_on_a_follower_replicates_with_the_same_revision(cluster: Com
 def test_watch_on_a_follower_sees_a_change_made_on_the_leader(cluster: CommandLineCluster) -> None:
     changes = client(cluster.follower()).config.watch("seen/", since=0)
     cli(cluster.leader(), "config", "set", "seen/it", "yes")
-    assert next(changes)["value"] == "yes"
+    assert next(changes).value == "yes"
     changes.close()
 
 
@@ -154,7 +154,7 @@ def test_certs_rotate_succeeds_on_a_follower(cluster: CommandLineCluster) -> Non
     number = cli_json(cluster.follower(), "certs", "rotate")["generation"]
     assert number > before
     for directory in cluster.directories:
-        eventually(lambda: client(directory).certs.show()["generation"] == number)  # noqa: B023 - called at once
+        eventually(lambda: client(directory).certs.show().generation == number)  # noqa: B023 - called at once
 
 
 def test_admin_commands_appear_in_the_audit_log_of_every_node(

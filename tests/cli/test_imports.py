@@ -23,12 +23,12 @@ code = main(sys.argv[1:], standalone_mode=False)
 print(code or 0, *sys.modules, file=sys.stderr)
 """
 NODE = (
-    "cryptography lmdb pysyncobj rich importlib.metadata raftcluster.assembly raftcluster.consensus "
+    "cryptography lmdb pysyncobj rich importlib.metadata raftcluster.assembly.node raftcluster.consensus "
     "raftcluster.lifecycle raftcluster.mail raftcluster.membership raftcluster.storage raftcluster.transport"
 )
 """Packages that a command does not need in order to ask a running node about the cluster or its configuration."""
 FEATURES = "raftcluster.config raftcluster.leases raftcluster.notifications raftcluster.objects"
-CLIENT = "asyncio msgpack raftcluster.calls raftcluster.node raftcluster.server.admin"
+CLIENT = "asyncio msgpack raftcluster.calls raftcluster.node raftcluster.assembly"
 SHARED = {"main", "command_table", "common", "output"}
 """The modules of the command line that every command imports."""
 

@@ -25,7 +25,7 @@ def test_greylist_triplet_output_is_streamed(
         return {"records": rows, "next": str(page + 1) if page + 1 < pages else ""}
 
     node = SimpleNamespace(greylist=SimpleNamespace(records=SimpleNamespace(show=show)))
-    monkeypatch.setattr(greylist, "full_control", lambda: node)
+    monkeypatch.setattr(greylist, "control", lambda: node)
     main(["greylist", "list"], standalone_mode=False)
     lines.extend(capsys.readouterr().out.splitlines())
     assert [line.split()[1] for line in lines] == ["sender", *(f"s{number}" for number in range(pages * 300))]

@@ -236,7 +236,7 @@ def test_cluster_without_mail_can_be_recovered_and_destroyed(tmp_path: Path) -> 
         run_without_mail(first, "recover", "--preview")
         run_without_mail(first, "recover", "--confirm", "test")
         first.start()
-        token = retried(lambda: str(first.client.members.invite(second.name)["token"]), "an invitation")
+        token = retried(lambda: str(first.client.members.invite(second.name)), "an invitation")
         run_without_mail(second, "rejoin", "--invited", f"127.0.0.1:{first.place[1]}", given=token)
         second.start()
         eventually(lambda: len(cluster.voters()) == 2 and cluster.settled(), what="the second node votes again")

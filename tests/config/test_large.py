@@ -145,11 +145,11 @@ def test_a_client_reads_and_sets_large_values_over_the_control_socket(tmp_path: 
             client = Client(server.path)
             for number in range(8):
                 assert client.config.set("rules/all", document(number)) == number + 1
-            assert [each["value"]["number"] for each in client.config.history("rules/all")] == list(range(7, -1, -1))
-            assert [each["value"]["number"] for each in client.config.log()] == list(range(7, -1, -1))
-            assert is_complete(client.config.at(3)["rules/all"]["value"])
+            assert [each.value["number"] for each in client.config.history("rules/all")] == list(range(7, -1, -1))
+            assert [each.value["number"] for each in client.config.log()] == list(range(7, -1, -1))
+            assert is_complete(client.config.at(3)["rules/all"].value)
             (change,) = client.config.diff(1)
-            assert (change["before"]["value"]["number"], change["after"]["value"]["number"]) == (0, 7)
+            assert (change.before.value["number"], change.after.value["number"]) == (0, 7)
             run = ["-C", str(cluster.path(0)), "config"]
             assert CliRunner().invoke(main, [*run, "rollback", "2"]).exit_code == 0
             shown = CliRunner().invoke(main, [*run, "get", "rules/all"])

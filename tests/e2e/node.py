@@ -178,7 +178,7 @@ def settle(directories: Iterable[Path]) -> None:
                 len({state["leader"] for state in states}) == 1
                 and all(len(state["voters"]) == len(clients) for state in states)
                 and all(row["linked"] for state in states for row in state["members"])
-                and all(client.certs.show()["pending"] is None for client in clients)
+                and all(client.certs.show().pending is None for client in clients)
             )
         except Unavailable:
             return False

@@ -85,7 +85,7 @@ def test_unix_group_determines_which_commands_a_user_can_run(folder):
         assert_exits(node, [READERS, EDITORS], reads | dict.fromkeys(changes, 0) | owners)
         node.client.maillog.write("spam", "Passed", sender="anna@example.net")
         eventually(lambda: "anna@example.net" in assert_exits(node, [EDITORS], {"logs": 0})[0])
-        assert node.client.config.entry("a/b")["author"] == f"uid {USER}"
+        assert node.client.config.entry("a/b").author == f"uid {USER}"
         shared = {each.name for each in node.directory.iterdir() if each.stat().st_mode & 0o077}
         assert shared == {"read.sock", "change.sock"}
         node.stop()

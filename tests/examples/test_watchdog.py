@@ -15,7 +15,7 @@ import pytest
 import raftcluster
 from examples import watchdog
 from examples.watchdog import Jobs, Watchdog
-from raftcluster import Client, Migration, Node, NodeHealth, Rejected
+from raftcluster import Client, Migration, MissingPrivilege, Node, NodeHealth, Rejected
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support import python_pages
@@ -99,7 +99,7 @@ def test_invalid_or_unauthorized_worker_calls_are_rejected(cluster: Cluster, tmp
         worker.call("watchdog.done", job="backup", within=-1)
     with pytest.raises(Rejected, match="within"):
         worker.call("watchdog.done", job="backup", within="soon")
-    with pytest.raises(Rejected, match="no method"):
+    with pytest.raises(MissingPrivilege, match="may not call"):
         worker.call("watchdog.forget", job="backup")
     with closing(ControlServer(cluster[1], tmp_path / "control.sock")) as server:
         server.start()

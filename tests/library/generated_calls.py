@@ -11,12 +11,13 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from raftcluster import Client, Envelope, Mail
+from raftcluster import Envelope, Mail
 from raftcluster.config import limits as config_limits
 from raftcluster.internal import limits
 from raftcluster.notifications.limits import NOTIFICATION_TEXT_BYTES
 from raftcluster.objects import Counter, Dict, Queue
 from tests.support.parts import method_or_internal
+from tests.support.program import CALLS
 
 
 class Runs(Counter, name="runs"): ...
@@ -41,11 +42,11 @@ REACHED_THROUGH = {
     "check": ["greylist.check", "greylist.check_many"],
     "propose": ["notes.set", "notes.pop", "runs.add", "jobs.put", "jobs.get"],
     "objects.read": ["notes.get"],
-    "query": ["lease.list"],
 }
 """Programs make these calls through other methods."""
 LEFT_OUT = {
     "quarantine.upload": "It carries a part of a large message for `quarantine.hold`.",
+    "query": "It takes a function. Leases use it.",
     "has_result": "A client asks this by itself when it repeats a call.",
     **dict.fromkeys(["status", "status.metrics"], "It describes the process and the moment."),
     **dict.fromkeys(
@@ -179,7 +180,7 @@ def parts_of(host: Any) -> SimpleNamespace:
 
 def paths() -> list[str]:
     """Return the paths of the methods through which a program makes the calls that workers may make."""
-    names = [name for name, call in Client("unused")._client._calls.items() if call.workers and name not in LEFT_OUT]
+    names = [name for name, call in CALLS.items() if call.workers and name not in LEFT_OUT]
     return sorted(path for name in names for path in REACHED_THROUGH.get(name, [name]))
 
 

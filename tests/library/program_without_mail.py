@@ -12,9 +12,8 @@ from http.client import HTTPSConnection
 from pathlib import Path
 
 import raftcluster
-from raftcluster import Node, NodeHealth, Service
+from raftcluster import Client, Node, NodeHealth, Service
 from raftcluster.events.system_log import SystemLog
-from raftcluster.server.core_client import CoreClient
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 
@@ -28,7 +27,7 @@ def report(step: str, node: Node) -> None:
 
 
 def read_pages(path: Path, port: int) -> None:
-    token = CoreClient(path / "control.sock").web_token()["token"]
+    token = Client(path / "control.sock").web_token()["token"]
     context = ssl.create_default_context(cafile=path / "web/certificate.pem")
     for page in ("/", "/overview", "/metrics", "/live"):
         with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=60)) as connection:

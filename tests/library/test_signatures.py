@@ -8,18 +8,19 @@ from typing import get_type_hints
 
 import raftcluster
 from raftcluster.assembly.node import Node, NodeSettings
+from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.node.api import CoreNodeApi
 from raftcluster.node.node import CoreNode
 from raftcluster.server.service import CoreService
-from raftcluster.server.worker import CoreWorker
+from tests.released.surface import type_hints
 
 
 def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
     """Yield each parameter of the package's functions and classes and of a node's APIs, with its function's name."""
-    apis = [kind for name, kind in get_type_hints(CoreNode).items() if not name.startswith("_")]
-    apis += [CoreNodeApi, CoreNode, CoreService, CoreWorker, MailLog, SharedFiles]
+    apis = [kind for name, kind in type_hints(CoreNode).items() if not name.startswith("_")]
+    apis += [CoreNodeApi, CoreNode, CoreService, RemoteNode, MailLog, SharedFiles]
     for owner in {*(getattr(raftcluster, name) for name in raftcluster.__all__), *apis}:
         members = vars(owner) if inspect.isclass(owner) else ()
         for each in [owner, *(getattr(owner, name) for name in members if name == "__init__" or name[0] != "_")]:

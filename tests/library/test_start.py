@@ -22,9 +22,9 @@ import pytest
 
 import raftcluster
 from raftcluster import Mail, Node, OutcomeUnknown, Rejected, Service, Unavailable, Verdict, Worker
-from raftcluster.calls.protocol import plain
 from raftcluster.extension import Extension
 from raftcluster.internal import limits
+from raftcluster.internal.records import plain
 from raftcluster.server.call_server import offered_calls
 from tests.library import start_cases as cases
 from tests.library.generated_calls import BODY, Jobs, Notes, Runs

@@ -131,11 +131,6 @@ async def until_idle(polls: list[object]) -> None:
             return
 
 
-def to_dict(item: Any) -> dict[str, Any]:
-    """Return the fields of a stream's item, which is a named tuple at a node and a dict at a worker."""
-    return item if isinstance(item, dict) else dict(item._asdict())
-
-
 def waiters(lines: Lines) -> int:
     """Return the number of queued waiters that have made their first attempt."""
     with lines._lock:
@@ -236,12 +231,12 @@ def test_async_config_watches_and_subscriptions_start_no_threads(
             items = asyncio.gather(*map(anext, streams))
             node.config.set("watched/key", last)
             node.notifications.publish("info", "news")
-            found = [to_dict(each) for each in await items]
-            assert [each["key"] for each in found[:100]] == ["watched/key"] * 100
+            found = await items
+            assert [each.key for each in found[:100]] == ["watched/key"] * 100
             # The node publishes its alarms in the same stream, as that of a slow disk, so the news may not come first.
             with node.notifications.subscribe(since=last) as published:
                 first = next(published)
-            assert [(each["position"], each["text"]) for each in found[100:]] == [(last + 1, first.text)] * 101
+            assert [(each.position, each.text) for each in found[100:]] == [(last + 1, first.text)] * 101
             assert started_threads == []
 
             waits = [asyncio.ensure_future(anext(each)) for each in streams]
@@ -249,7 +244,7 @@ def test_async_config_watches_and_subscriptions_start_no_threads(
                 while await host.notifications.acursor(consumer) != last + 1:
                     await asyncio.sleep(POLL_SECONDS)
             assert not any(each.done() for each in waits[:100])
-            assert all(to_dict(each.result())["position"] == last + 2 for each in waits[100:] if each.done())
+            assert all(each.result().position == last + 2 for each in waits[100:] if each.done())
             for each in waits:
                 each.cancel()
 

@@ -16,11 +16,10 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any
 
-import msgspec
 import pytest
 
 from raftcluster import RaftclusterError, Worker, once
-from raftcluster.calls.protocol import plain
+from raftcluster.internal.records import plain
 from raftcluster.testing import Cluster
 from tests.library.generated_calls import BODY, Jobs, Notes, Runs, Step, edge_steps, parts_of, paths, random_step
 from tests.support.helpers import SEED, eventually
@@ -89,9 +88,6 @@ async def outcome_of(step: Step, parts: Any, *, is_awaited: bool) -> Any:
     except Exception as error:
         error.add_note(ascii(step))
         raise
-    declared = getattr(method, "__annotations__", {}).get("return", "")
-    if not isinstance(declared, str):
-        assert msgspec.convert(result, declared) == result, f"the type of {step.path} lacks a field"
     return comparable(plain(result))
 
 

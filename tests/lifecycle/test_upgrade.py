@@ -57,11 +57,11 @@ def upgrade(cluster: ServedCluster, node: Served, root: Path) -> None:
 
 
 def runs_newer(cluster: ServedCluster, name: str) -> bool:
-    return (name, NEWER) in [(row["name"], row["product"]) for row in cluster.nodes[0].client.members.list()]
+    return (name, NEWER) in [(row.name, row.product) for row in cluster.nodes[0].client.members.list()]
 
 
 def enabled(node: Served) -> bool:
-    return (FEATURE, True) in [(row["name"], row["enabled"]) for row in node.client.members.features()]
+    return (FEATURE, True) in [(row.name, row.enabled) for row in node.client.members.features()]
 
 
 @pytest.mark.slow
@@ -82,9 +82,7 @@ def test_rolling_upgrade_of_three_nodes_succeeds_under_load(tmp_path: Path, newe
         assert {each.triplet for each in load.answers}, "each node was away for a moment"
         assert load.errors, "each node was away for a moment"
         assert not any(retried(lambda: load.wrong(members), "the counts").values())
-        entries = [
-            (row["action"], row["subject"]) for row in members[0].client.audit(limit=10) if row["action"] == "upgrade"
-        ]
+        entries = [(row.action, row.subject) for row in members[0].client.audit(limit=10) if row.action == "upgrade"]
         assert entries[0] == ("upgrade", f"{leader.name} from {host.PRODUCT} to {NEWER}; enabled: {FEATURE}")
         _refused_to_start(members[0])
         _refused_to_join(cluster)

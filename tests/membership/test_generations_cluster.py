@@ -139,9 +139,9 @@ def test_two_joins_complete_when_the_leader_is_killed_during_a_rotation(tmp_path
 
 def reached_phase(host: Host, phase: str) -> str:
     """Describe the pending generation once it has reached `phase`. Until then, return an empty string."""
-    pending = Client(host.directory / "control.sock").certs.show()["pending"]
-    late = pending is not None and PHASES.index(pending["phase"]) >= PHASES.index(phase)
-    return f"generation {pending['number']} in {pending['phase']}" if late else ""
+    pending = Client(host.directory / "control.sock").certs.show().pending
+    late = pending is not None and PHASES.index(pending.phase) >= PHASES.index(phase)
+    return f"generation {pending.number} in {pending.phase}" if late else ""
 
 
 class RetryingJoiners:

@@ -37,7 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedCluster]
 
 def members_and_generation(cluster: ServedCluster) -> Any:
     client = cluster.nodes[0].client
-    return [row["name"] for row in client.members.list()], client.certs.show()["generation"]
+    return [row.name for row in client.members.list()], client.certs.show().generation
 
 
 def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> partial[Any]:
@@ -94,7 +94,7 @@ def test_incompatible_join_error_shows_the_mismatch_and_allowed_values(
     said: list[str],
 ) -> None:
     before, path = members_and_generation(cluster), tmp_path / "mx2"
-    token = str(cluster.nodes[0].client.members.invite("mx2")["token"])
+    token = str(cluster.nodes[0].client.members.invite("mx2"))
     for name, value in patched.items():
         monkeypatch.setattr(join if name == "SCHEMA" else handshake, name, value)
     with pytest.raises((Rejected, Refusal)) as caught:
@@ -144,12 +144,12 @@ def test_join_token_stays_valid_after_an_incompatible_node_is_refused(tmp_path: 
     """The host first joins with the wrong product, and then with another version of the right one."""
     with ServedCluster(tmp_path, 1) as cluster:
         eventually(cluster.settled, SECONDS)
-        path, token = tmp_path / "other", str(cluster.nodes[0].client.members.invite("mx2")["token"])
+        path, token = tmp_path / "other", str(cluster.nodes[0].client.members.invite("mx2"))
         with pytest.raises(LinkRefused):
             joiner(cluster, path, token, product="gateway/4.2")()
         later = f"{PRODUCT.partition('/')[0]}/99.0"
         assert joiner(cluster, path, token, product=later)().members == ["mx1", "mx2"]
         with raftcluster.Node.open(path, product=later, ready_seconds=SECONDS) as node:
             eventually(lambda: len(node.status()["voters"]) == 2, SECONDS, "it votes")
-            products = {row["product"] for row in cluster.nodes[0].client.members.list()}
+            products = {row.product for row in cluster.nodes[0].client.members.list()}
             assert products == {PRODUCT, later}

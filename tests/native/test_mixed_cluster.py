@@ -63,7 +63,7 @@ def test_replicas_with_and_without_the_c_extension_stay_consistent(in_c, tmp_pat
         last.start()
         ask(last)
         assert last.client.greylist.stats()["records"] == 100
-        assert last.client.verify()["error"] is None
+        assert last.client.verify().error() is None
 
 
 @pytest.mark.nightly
@@ -118,4 +118,4 @@ def test_cluster_with_release_1_0_is_consistent_after_a_week_of_mail(tmp_path, m
         assert first.status()["cluster_time_ms"] - began > 167 * HOUR * 1000
         assert [node.client.status()["version"] == "1.0.0" for node in cluster.nodes] == [False, False, True]
         assert all(each.keys() >= {"DEFER_IF_PERMIT 4.2.0", "PREPEND X-Greylist", "DUNNO"} for each in actions.values())
-        assert [node.client.verify()["error"] for node in cluster.nodes] == [None] * 3
+        assert [node.client.verify().error() for node in cluster.nodes] == [None] * 3

@@ -94,9 +94,9 @@ def ready_made(users: Users, jobs: Jobs) -> None:
 
 async def with_wrong_fields(worker: Worker, client: Client) -> None:
     assert_type(worker.config.set("a/b", 1), int)
-    assert_type((await worker.notifications.alist())[0]["position"], int)
-    print(worker.quarantine.settings().retention)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
-    print(client.members.get("mx1")["adress"])  # type: ignore[misc]  # pyright: ignore[reportGeneralTypeIssues]
+    assert_type((await worker.notifications.alist())[0].position, int)
+    print(worker.quarantine.settings().retension)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    print(client.members.get("mx1").adress)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
 
 
 async def typed_settings(node: Node, worker: Worker) -> None:
@@ -117,5 +117,5 @@ def with_incomplete_mail() -> None:
 
 def with_returned_types(node: Node, client: Client) -> None:
     assert_type(node.members.list(), list[types.Member])
-    assert_type(client.members.get("mx1"), types.MemberDict)
+    assert_type(client.members.get("mx1"), types.Member)
     print(types.Membre)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]

@@ -22,7 +22,7 @@ assert packages.isdisjoint(sys.modules)
 before = set(sys.modules)
 raftcluster.types
 assert [name for name in set(sys.modules) - before if name.startswith("raftcluster")] == ["raftcluster.types"]
-from raftcluster.types import ConfigVersion, Member, MemberDict
+from raftcluster.types import ConfigVersion, Member
 assert "raftcluster.mail" not in sys.modules
 """
 

@@ -33,6 +33,7 @@ RIGHTS = {
         members.confirm_clock members.rename_product backup backups.schedule backups.cancel tokens.list tokens.revoke
         certs.rotate certs.abort certs.wait certs.verify certs.export teardown.plan teardown.progress destroy bury
         teardown.destroy_this_host web.token web.revoke quarantine.export quarantine.release_alone quarantine.census
-        members.is_following""",
+        members.is_following members.log members.enable_feature overview wait_ready events maillog.flush
+        maillog.status""",
 }
 """The calls, by the groups that may make them. The control socket has all."""

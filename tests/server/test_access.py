@@ -23,5 +23,5 @@ def test_dnsbl_key_is_redacted_for_the_read_group(tmp_path: Path, right: str, ke
     with closing(GroupServer(node, tmp_path, right, os.getgid(), dict)) as server:
         server.start()
         client = Client(tmp_path / f"{right}.sock", timeout=60)
-        assert client.greylist.settings()["dnsbl"] == ZONES.format(key)
+        assert client.greylist.settings().dnsbl == ZONES.format(key)
         assert client.greylist.settings_history()[0]["changes"] == {"dnsbl": ZONES.format(key)}

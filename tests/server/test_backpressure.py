@@ -82,7 +82,7 @@ def test_stalled_client_does_not_block_watches_or_greylist_checks(server, worker
         raw.send(*([number, "config.watch", {"prefix": "large", "since": 0}, None] for number in range(1, 101)))
         eventually(lambda: stalled.unsent)
         with worker.config.watch("large", since=0) as watch:
-            assert [next(watch)["value"][0] for _ in range(VERSIONS)] == list(range(VERSIONS))
+            assert [next(watch).value[0] for _ in range(VERSIONS)] == list(range(VERSIONS))
         assert not worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").degraded
         assert stalled in server._connections
     eventually(lambda: not server._tasks, what="the waiting watches end with their connection")
@@ -104,12 +104,12 @@ def test_watch_resumes_after_a_large_transaction_and_a_disconnect(node, server, 
     async def main():
         async with worker.config.awatch("resumed/") as watch, asyncio.timeout(30):
             node.config.transact([], [("set", f"resumed/{number}", value) for number, value in enumerate(values)])
-            assert [(await anext(watch))["value"] for _ in values] == values
+            assert [(await anext(watch)).value for _ in values] == values
             for connection in list(server._connections):
                 server._loop.call_soon_threadsafe(connection.close)
             eventually(lambda: server.stats()["streams"] == 2)
             revision = node.config.set("resumed/last", len(values))
-            assert (await anext(watch))["revision"] == revision
+            assert (await anext(watch)).revision == revision
 
     asyncio.run(main())
 
@@ -122,7 +122,7 @@ def test_slow_watcher_receives_every_change_in_a_burst_of_large_values(tmp_path)
             for number in range(count):
                 worker.config.set("large", [number, LARGE])
                 next(fast)
-            assert [next(busy)["value"][0] for _ in range(count)] == list(range(count))
+            assert [next(busy).value[0] for _ in range(count)] == list(range(count))
 
 
 def test_watch_does_not_acknowledge_items_individually(node, server, worker):

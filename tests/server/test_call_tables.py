@@ -1,79 +1,45 @@
-"""The tables of calls agree with the node's methods, and with the releases."""
+"""The tables of calls generate methods that check their arguments, and that can decode their results."""
 
 from __future__ import annotations
 
-import dataclasses
-import inspect
-import types
-import typing
-from collections import abc
-from contextlib import suppress
-from operator import attrgetter
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import pytest
 
 from raftcluster import Client, NotRunning
-from raftcluster.internal.retries.request_ids import is_drawing
-from raftcluster.server.call_server import offered_calls
-from raftcluster.testing import Cluster
+from raftcluster.calls.call_table import result_decoder
+from raftcluster.internal.records import decoder, plain
+from tests.support.program import CALLS
 
 CLIENT = Client("unused")
 
 
-@pytest.fixture(scope="module")
-def methods():
-    """The node's and the client's method of each call that both have under its name."""
-    found = {}
-    with Cluster(1, replay=False) as cluster:
-        for name in offered_calls(cluster[0]):
-            with suppress(AttributeError):
-                get = attrgetter(f"_{name}" if name.startswith("objects.") else name)
-                found[name] = (get(cluster[0]), get(CLIENT))
-    assert len(found) > 100
-    return found
+class Point(NamedTuple):
+    x: int
+    tags: tuple[str, ...] = ()
 
 
-def result_of(method):
-    only_result = types.SimpleNamespace(__annotations__={"return": method.__annotations__["return"]})
-    return typing.get_type_hints(only_result, inspect.unwrap(method).__globals__)["return"]
+@dataclass(frozen=True, slots=True)
+class Shape:
+    points: dict[str, Point | None]
+    names: frozenset[str] = field(default_factory=frozenset)
 
 
-def shape(annotation, *, is_sent: bool):
-    """Describe a type. If it `is_sent`, describe what arrives in another process."""
-    origin = typing.get_origin(annotation)
-    parts = [shape(each, is_sent=is_sent) for each in typing.get_args(annotation) if each is not ...]
-    is_record = dataclasses.is_dataclass(annotation) or hasattr(annotation, "_fields")
-    if typing.is_typeddict(annotation) or (is_sent and is_record):
-        hints = typing.get_type_hints(annotation).items()
-        return {
-            name: shape(each, is_sent=is_sent) for name, each in hints if typing.get_origin(each) is not typing.ClassVar
-        }
-    if origin in (list, abc.Sequence) or (is_sent and origin in (tuple, set, frozenset)):
-        return [parts[0] if parts.count(parts[0]) == len(parts) else typing.Any]
-    if origin in (dict, abc.Mapping, typing.Union, types.UnionType):
-        return tuple(parts)
-    return annotation
+def test_result_of_every_call_has_a_decoder():
+    """A client builds a decoder only after the node has executed the call, when it is too late to fail."""
+    for call in CALLS.values():
+        if call.api is not None and call.name not in ("config.schema", "config.values"):
+            result_decoder(call.api)
 
 
-def test_client_result_types_match_the_node_result_types(methods):
-    converted = {"backup", "logs", "status", "verify", "members.invite", "members.replace", "config.watch", "query"}
-    for name, (at_node, at_client) in methods.items():
-        is_untyped = any(each in str(at_node.__annotations__["return"]) for each in ("Value", "object", "str, int"))
-        if name not in converted and not is_untyped:
-            assert shape(result_of(at_client), is_sent=False) == shape(result_of(at_node), is_sent=True), name
+def test_decoder_restores_nested_records():
+    shape = Shape({"a": Point(1, ("b",)), "c": None}, frozenset("de"))
+    assert decoder(Shape)(plain(shape)) == shape
 
 
-def test_client_and_node_agree_on_which_calls_use_a_request_id(methods):
-    assert [
-        name for name, (at_node, at_client) in methods.items() if is_drawing(at_node) != is_drawing(at_client)
-    ] == []
-
-
-def test_client_and_node_methods_have_the_same_signatures(methods):
-    repeated = [pair for pair in methods.values() if "Signatures." in pair[1].__qualname__]
-    assert len(repeated) > 10
-    for at_node, at_client in repeated:
-        assert inspect.signature(at_client) == inspect.signature(at_node), at_node
+def test_decoder_accepts_the_records_of_another_release():
+    assert decoder(Shape)({"points": {"a": {"x": 1, "later": 2}}, "later": 3}) == Shape({"a": Point(1)})
 
 
 @pytest.mark.parametrize(

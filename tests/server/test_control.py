@@ -87,12 +87,12 @@ def test_control_server_forwards_calls_to_the_node_and_returns_results(client: C
     assert client.config.get("mail/nothing", default=7) == 7
     entry = client.config.entry("mail/limit")
     assert entry is not None
-    assert (entry["reason"], entry["author"], entry["revision"]) == ("a test", "me", 1)
+    assert (entry.reason, entry.author, entry.revision) == ("a test", "me", 1)
     assert client.config.keys() == ["mail/limit"]
     assert client.config.delete("mail/limit") == 2
-    assert [each["revision"] for each in client.config.history("mail/limit")] == [2, 1]
+    assert [each.revision for each in client.config.history("mail/limit")] == [2, 1]
     assert client.greylist.configure({"delay": 240}, reason="slow") == 1
-    assert client.greylist.settings()["delay"] == 240
+    assert client.greylist.settings().delay == 240
     assert client.greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["key"]
     assert client.greylist.stats()["records"] == 0
 
@@ -166,10 +166,10 @@ def test_wrong_arguments_are_rejected(client: Client) -> None:
 def test_changes_are_streamed_until_the_client_closes(client: Client, server: ControlServer) -> None:
     client.config.set("a/1", "old")
     changes = client.config.watch("a/", since=0)
-    assert next(changes)["value"] == "old"
+    assert next(changes).value == "old"
     client.config.set("b/1", "elsewhere")
     client.config.set("a/1", "new")
-    assert next(changes)["value"] == "new"
+    assert next(changes).value == "new"
     changes.close()
     eventually(lambda: not server._tasks)
 

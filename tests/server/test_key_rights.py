@@ -276,7 +276,7 @@ def test_config_log_is_filtered_by_permission_before_it_is_truncated(cluster, cl
     revision = config.set(OWN, 1)
     for number in range(3):
         config.set(f"{FILES}busy.table", number)
-    assert [each["revision"] for each in clients["workers"].config.log(limit=1)] == [revision]
+    assert [each.revision for each in clients["workers"].config.log(limit=1)] == [revision]
 
 
 def test_worker_cannot_read_protected_values_through_a_schema(cluster, clients):

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftcluster import Client, Envelope, OutcomeUnknown, Unavailable, Worker, WorkerServer
+from raftcluster import Envelope, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.config.api import default_deadline
 from raftcluster.internal import limits
 from raftcluster.internal.throttling.quiet_log import QuietLog
@@ -19,6 +19,7 @@ from raftcluster.mail.maillog import worker as maillog
 from raftcluster.testing import Cluster
 from tests.server.paused_server import paused
 from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.program import CALLS
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -83,9 +84,9 @@ def test_calls_to_an_unresponsive_node_time_out_by_default(server, worker, monke
 
 
 def test_all_fast_calls_have_a_default_deadline():
-    calls = Client("unused")._client._calls.values()
+    calls = CALLS.values()
     without = {call.name for call in calls if call.workers and call.seconds is None and not call.is_stream}
-    get_one_when_made = "check config.delete config.set config.transact greylist.check_many"
+    get_one_when_made = "check config.delete config.set config.transact greylist.check_many quarantine.upload"
     ask_the_node_first = "config.rollback greylist.correspondents.add"
     may_take_long = """config.local.delete config.local.set config.verify greylist.lists.test greylist.renew_exemptions
     quarantine.describe quarantine.headers quarantine.is_malware quarantine.release quarantine.release_many

@@ -36,16 +36,21 @@ def test_worker_without_a_node_never_defers_authenticated_mail(tmp_path):
         assert [verdict.action for verdict in worker.greylist.check_many(mails)] == ["defer", "pass"]
 
 
-def test_worker_remembers_the_cluster_fallback_action_after_disconnecting(tmp_path):
-    server = WorkerServer(LocalNode(), tmp_path / "w")
+@pytest.mark.parametrize(
+    ("setting", "argument", "action"), [("defer", None, "defer"), ("defer", "pass", "pass"), ("pass", "defer", "defer")]
+)
+def test_worker_remembers_the_cluster_fallback_action_unless_it_has_its_own(tmp_path, setting, argument, action):
+    node = LocalNode()
+    node.greylist.configure({"on_unavailable": setting})
+    server = WorkerServer(node, tmp_path / "w")
     server.start()
     with Worker(server.path) as worker:
         worker.about()
     server.close()
-    assert check(server.path, on_unavailable="defer").action == "pass"
+    assert check(server.path, on_unavailable=argument).action == action
 
 
-@pytest.mark.parametrize("wrong", ["local", "Defer", None])
+@pytest.mark.parametrize("wrong", ["local", "Defer", ""])
 def test_invalid_fallback_action_is_rejected(wrong):
     with pytest.raises(Rejected, match="on_unavailable"):
         Worker("unused", on_unavailable=wrong)

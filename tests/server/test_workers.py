@@ -112,7 +112,7 @@ def test_worker_is_identified_by_its_unix_user_id(node: LocalNode, tmp_path: Pat
         worker.config.set("a", 1)
         entry = worker.config.entry("a")
         assert entry is not None
-        assert entry["author"] == f"uid {os.getuid()}"
+        assert entry.author == f"uid {os.getuid()}"
     server.close()
 
 
@@ -180,7 +180,7 @@ def test_worker_forwards_config_and_notification_calls_to_the_node(node: LocalNo
     assert caught.value.code == "revision-mismatch"
     position = worker.notifications.publish("error", "disk full", key="disk")
     assert worker.notifications.publish("error", "disk full", key="disk") == position
-    assert [each["text"] for each in worker.notifications.list()] == ["disk full"]
+    assert [each.text for each in worker.notifications.list()] == ["disk full"]
     assert asyncio.run(worker.acall("config.keys")) == ["mail/limit"]
     node.host.failure = Unavailable("no leader", subject="cluster", remedy="wait")
     with pytest.raises(Unavailable, match=r"no leader \(wait\)"):
@@ -216,7 +216,7 @@ def test_worker_quarantines_and_releases_a_message(node: LocalNode, worker: Work
     assert worker.quarantine.capture(envelope, **about, id=ident) == ident
     assert asyncio.run(worker.quarantine.acapture(envelope, **about)) != ident
     assert worker.quarantine.usage()["messages"] == 2
-    assert worker.quarantine.release(ident, 1)["state"] == "delivered"
+    assert worker.quarantine.release(ident, 1).state == "delivered"
     with pytest.raises(AlreadyDelivered):
         worker.quarantine.release(ident, 1)
     with pytest.raises(UnknownMessage):
@@ -243,10 +243,14 @@ def test_worker_raises_the_errors_of_a_release_as_their_classes(node: LocalNode,
         worker.quarantine.release(ident, 1)
 
 
-@pytest.mark.parametrize(
-    "method", ["members.list", "destroy", "config.close", "__class__", "host.propose", "", "x" * 1_000]
-)
+@pytest.mark.parametrize("method", ["members.list", "destroy", "quarantine.export"])
 def test_workers_cannot_make_admin_calls(worker: Worker, method: str) -> None:
+    with pytest.raises(MissingPrivilege, match=f"a worker may not call {method}"):
+        worker.call(method)
+
+
+@pytest.mark.parametrize("method", ["config.close", "__class__", "host.propose", "", "x" * 1_000])
+def test_workers_cannot_call_arbitrary_attributes(worker: Worker, method: str) -> None:
     with pytest.raises(Rejected, match="no method"):
         worker.call(method)
 
@@ -326,7 +330,7 @@ def test_calls_without_a_request_id_are_not_retried(node: LocalNode, server: Wor
     with pytest.raises(OutcomeUnknown, match="disconnected"):
         worker.quarantine.release(ident, 1)
     go_on.set()
-    eventually(lambda: worker.quarantine.show(ident)["recipients"][0]["state"] == "delivered")
+    eventually(lambda: worker.quarantine.show(ident).recipients[0].state == "delivered")
 
 
 def test_watch_resumes_without_gaps_or_duplicates(node: LocalNode, worker: Worker, tmp_path: Path) -> None:
@@ -336,16 +340,16 @@ def test_watch_resumes_without_gaps_or_duplicates(node: LocalNode, worker: Worke
     with Worker(path) as worker:
         node.config.set("a/0", 0)
         changes = worker.config.watch("a/", since=0)
-        keys = [next(changes)["key"]]
+        keys = [next(changes).key]
         node.config.transact([], [["set", f"a/{n}", n] for n in (1, 2, 3)])
-        keys.append(next(changes)["key"])
+        keys.append(next(changes).key)
         for _ in range(3):
             server.close()
             node.config.set(f"a/{len(node.config.keys())}", 0)
             server = WorkerServer(node, path)
             server.start()
-            keys.append(next(changes)["key"])
-        keys += [next(changes)["key"] for _ in range(2)]
+            keys.append(next(changes).key)
+        keys += [next(changes).key for _ in range(2)]
         assert keys == [f"a/{n}" for n in range(7)]
         changes.close()
         server.close()
@@ -356,12 +360,12 @@ def test_notification_consumer_resumes_where_it_left_off(node: LocalNode, server
         node.notifications.publish("info", str(number))
     seen = list[str]()
     stream = worker.notifications.subscribe(consumer="pager")
-    seen += [next(stream)["text"], next(stream)["text"]]
+    seen += [next(stream).text, next(stream).text]
     hang_up(server)
-    seen += [next(stream)["text"], next(stream)["text"]]
+    seen += [next(stream).text, next(stream).text]
     stream.close()
     again = worker.notifications.subscribe(consumer="pager")
-    seen += [next(again)["text"], next(again)["text"]]
+    seen += [next(again).text, next(again).text]
     assert seen == ["0", "1", "2", "3", "3", "4"], "what was handed out last was not handled"
 
 

@@ -11,7 +11,7 @@ from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.features import FEATURES as GREYLIST_FEATURES
 from raftcluster.mail.quarantine.features import FEATURES as QUARANTINE_FEATURES
 from raftcluster.node.node import CORE_TRAILS
-from raftcluster.server.core_client import CORE_TABLES
+from raftcluster.server.core_calls import CORE_TABLES
 
 FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
 ADDITIONS = {

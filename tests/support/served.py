@@ -85,7 +85,7 @@ class Served:
 
     def join(self, member: Served) -> None:
         """Join the cluster through `member`, without starting the node."""
-        token = retried(lambda: str(member.client.members.invite(self.name)["token"]), "an invitation")
+        token = retried(lambda: str(member.client.members.invite(self.name)), "an invitation")
         how = {"address": member.place, "token": token, "node": self.name, "listen": self.place, "product": PRODUCT}
         join_with_retries(self.directory, **how)
 
@@ -242,7 +242,7 @@ class ServedCluster:
         """Return whether all nodes agree on the leader and the log indexes, and no certificate rotation is pending."""
         try:
             states = [node.client.status() for node in self.nodes]
-            pending = [node.client.certs.show()["pending"] for node in self.nodes]
+            pending = [node.client.certs.show().pending for node in self.nodes]
         except RaftclusterError:
             return False
         agreed = {(state["leader"], state["last_index"], state["applied_index"]) for state in states}

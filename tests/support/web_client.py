@@ -39,7 +39,7 @@ class WebClient:
 
     @cached_property
     def desk_token(self) -> str:
-        return self.control.web_token(desk="Ann Müller")["token"]
+        return str(self.control.web_token(desk="Ann Müller")["token"])
 
     def desk(self, call: str, /, **arguments: object) -> Any:
         """Call the help desk as Ann Müller. Return the result, or the status and text of a refusal."""

@@ -217,7 +217,7 @@ class Served(Servers):
     def _invite(self, name: str) -> str:
         self.children[0].alive()
         with suppress(RaftclusterError):
-            return str(self._client(NAMES[0]).members.invite(name)["token"])
+            return str(self._client(NAMES[0]).members.invite(name))
         return ""
 
     def _is_ready(self, child: Child) -> bool:

@@ -17,6 +17,7 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.extension import RecordedFiles
+from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.lifecycle.backup.file import BackupHeader, pieces
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
@@ -25,11 +26,6 @@ from raftcluster.membership.state.tables import ClusterView
 from raftcluster.storage import disk
 from raftcluster.storage.ports import Snapshot, TableStore
 
-SECONDS: Final = 30.0
-"""Default timeout for a backup's initial read and its checkpoint, taken together.
-
-It is generous because the disk may be slow, or a snapshot from the leader may be in transit.
-"""
 PAUSE_SECONDS: Final = 0.01
 _LOCAL_REMEDY: Final = "`backup --local` writes what this node has, and needs no quorum"
 
@@ -44,7 +40,7 @@ def content(
     directory: Path,
     files: Sequence[RecordedFiles],
     consistency: Consistency = "linearizable",
-    deadline: float = SECONDS,
+    deadline: float = limits.BACKUP_SECONDS,
 ) -> Iterator[bytes]:
     """Return an iterator over the bytes of a backup file. May be called from any thread except the tick thread.
 

@@ -1,27 +1,18 @@
-"""`Node.files` for administrators. Files are sent compressed, since their text may be larger than a frame."""
+"""`Node.files` in another process. Files are sent compressed, since their text may be larger than a frame."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, Protocol
+import zlib
+from contextlib import suppress
+from typing import Any, Final, Protocol
 
 from raftcluster.calls.call_table import ApiPart, CallTable
-from raftcluster.calls.results import (
-    ConfigVersionDict,
-)
 from raftcluster.codec import Value
-from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.files import content, limits
-from raftcluster.mail.results import (
-    FileChangeDict,
-    FileHostDict,
-    FileRowDict,
-    HostResultDict,
-)
+from raftcluster.mail.files.api import SharedFiles
 
-if TYPE_CHECKING:
-    from raftcluster.mail.files.api import SharedFiles
-
-CALLS: Final = CallTable()
+CALLS: Final = CallTable(workers=False)
 
 
 class _Owner(Protocol):
@@ -43,43 +34,28 @@ def _results(
 class RemoteFiles(ApiPart):
     """`Node.files` in another process: see `SharedFiles`."""
 
-    @CALLS.declared("files.put", right="change")
-    @draws_one_id
-    def put(self, /, name: str, content: str | bytes, *, author: str = "", **options: Any) -> FileChangeDict:
-        """Store a file. `content` is its text, or that text compressed with zlib."""
+    def _to_put(self, arguments: dict[str, Any]) -> dict[str, Value]:
+        if isinstance(text := arguments["content"], str):
+            with suppress(UnicodeEncodeError):  # The node rejects such a text.
+                return {**arguments, "content": zlib.compress(text.encode())}
+        return arguments
 
-    @CALLS.declared("files.get", right="change")
-    def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersionDict:
-        """Return the stored version of a file."""
+    def _to_results(self, arguments: dict[str, Any]) -> dict[str, Value]:
+        return {"wait" if name == "deadline" else name: value for name, value in arguments.items()}
+
+    put, aput = CALLS.call("files.put", SharedFiles.put, prepare=_to_put, right="change")
+    get, aget = CALLS.call("files.get", SharedFiles.get, right="change")
+    remove, aremove = CALLS.call("files.remove", SharedFiles.remove, right="change")
+    log, alog = CALLS.call("files.log", SharedFiles.log, right="change")
+    rollback, arollback = CALLS.call("files.rollback", SharedFiles.rollback, right="change")
+    results, aresults = CALLS.call(
+        "files.results", SharedFiles.results, _results, prepare=_to_results, waits="wait", right="change"
+    )
+    stored, astored = CALLS.call("files.stored", SharedFiles.stored, right="change")
+    hosts, ahosts = CALLS.call("files.hosts", SharedFiles.hosts, right="change")
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
         """Like `get`, but return the `text` instead of the compressed `value`."""
-        return content.with_text(name, self.get(name, node=node, revision=revision))
+        return content.with_text(name, self.get(name, node=node, revision=revision)._asdict())
 
-    @CALLS.declared("files.remove", right="change")
-    @draws_one_id
-    def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
-        """Stop sharing a file."""
-
-    @CALLS.declared("files.log", right="change")
-    def log(self, name: str = "", *, limit: int = 100) -> list[FileRowDict]:
-        """Return the latest changes."""
-
-    @CALLS.declared("files.rollback", right="change")
-    @draws_one_id
-    def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRowDict]:
-        """Restore one file, or all files, to an earlier revision."""
-
-    @CALLS.declared("files.results", _results, right="change")
-    def results(
-        self, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
-    ) -> list[HostResultDict]:
-        """Wait until the hosts have applied a change, and return each host's result."""
-
-    @CALLS.declared("files.stored", right="change")
-    def stored(self) -> list[FileRowDict]:
-        """Return the files, without their text."""
-
-    @CALLS.declared("files.hosts", right="change")
-    def hosts(self) -> list[FileHostDict]:
-        """Return the state of each member's folder."""
+    aread = twin(read)

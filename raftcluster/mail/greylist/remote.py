@@ -1,4 +1,4 @@
-"""Remote access to the greylist, for workers and administrators. A worker's checks are in `worker`.
+"""Remote access to the greylist, for workers and administrators. The checks are in `worker`.
 
 The calls for lists and records pull in much of the node's code, and few workers use them. They therefore live in
 separate modules, which a worker imports on first use.
@@ -15,25 +15,21 @@ from types import NoneType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftcluster.calls.call import OnResult, Shortcut, SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
+from raftcluster.calls.call_table import ApiPart, CallTable, if_node_answers
 from raftcluster.calls.node_client import NODE_SHARE
-from raftcluster.calls.protocol import LIST_ITEMS
+from raftcluster.calls.protocol import ERROR, LIST_ITEMS
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.errors import RaftclusterError, Rejected, Unavailable
+from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.retries.request_ids import draws_one_id, outside_once
+from raftcluster.internal.throttling.quiet_log import QuietLog
+from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.dns.blocklists import without_keys
+from raftcluster.mail.greylist.interface import CorrespondentsInterface, GreylistInterface
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.records.postfix_log import read_outgoing
-from raftcluster.mail.greylist.signatures import CorrespondentsSignatures, GreylistSignatures
 from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS, Verdict
-from raftcluster.mail.results import (
-    ExplanationDict,
-    GreylistSettingsDict,
-    GreylistStatsDict,
-    RenewedRangesDict,
-    SettingsChangeDict,
-)
 
 if TYPE_CHECKING:
     from raftcluster.mail.greylist.api import Greylist
@@ -46,6 +42,7 @@ WORKER_CHECK_SECONDS: Final = 60.0
 
 CALLS: Final = CallTable()
 
+_failures: Final = QuietLog(get_queued_logger("raftcluster.workers"))
 _SOURCE: Final = "worker"
 _TEXT: Final = frozenset((str,))
 _ADDRESS: Final = frozenset((str, bytes))
@@ -201,7 +198,7 @@ class RemoteCorrespondents(ApiPart):
     """Proxy for `Greylist.correspondents` in another process. Logs are read by the calling process."""
 
     add, aadd = CALLS.call(
-        "greylist.correspondents.add", CorrespondentsSignatures.add, prepare=if_node_answers, right="change"
+        "greylist.correspondents.add", CorrespondentsInterface.add, prepare=if_node_answers, right="change"
     )
 
     @draws_one_id
@@ -209,42 +206,52 @@ class RemoteCorrespondents(ApiPart):
         """Read a Postfix log in this process and `add` its outgoing mail, as `Correspondents.load` does."""
         return sum(map(self.add, read_outgoing(postfix_log)))
 
+    aload = twin(load)
+
+    def submit(self, sender: str | bytes, recipient: str | bytes) -> None:
+        """Like `add` for a single mail, but without waiting, as `Correspondents.submit` does."""
+
+        def on_answer(kind: int, value: Value) -> None:
+            if kind == ERROR and not isinstance(value, Rejected):  # `Rejected` means that the setting is off.
+                _failures.warning(f"a correspondent was not stored: {value}")
+
+        client = self._client.lasting
+        with outside_once():
+            outgoing = client.outgoing("greylist.correspondents.add", {"mails": [[sender, recipient]]}, None)
+        try:
+            client.connection().send(outgoing, on_answer)
+        except RaftclusterError as error:
+            on_answer(ERROR, error)
+
 
 class RemoteGreylist(ApiPart):
-    """Proxy for `Node.greylist` in another process. It does not include checks, which only workers can make."""
+    """Proxy for `Node.greylist` in another process. `WorkerGreylist` adds the checks."""
 
-    explain, aexplain = CALLS.call(
-        "greylist.explain", GreylistSignatures.explain, returns=Returns[ExplanationDict], right="change"
-    )
-    stats, astats = CALLS.call(
-        "greylist.stats", GreylistSignatures.stats, returns=Returns[GreylistStatsDict], right="read"
-    )
+    explain, aexplain = CALLS.call("greylist.explain", GreylistInterface.explain, right="change")
+    stats, astats = CALLS.call("greylist.stats", GreylistInterface.stats, right="read")
     settings, asettings = CALLS.call(
         "greylist.settings",
-        GreylistSignatures.settings,
-        returns=Returns[GreylistSettingsDict],
+        GreylistInterface.settings,
         right="read",
         redact=_without_secrets,
     )
     settings_revision, asettings_revision = CALLS.call(
-        "greylist.settings_revision", GreylistSignatures.settings_revision, right="read"
+        "greylist.settings_revision", GreylistInterface.settings_revision, right="read"
     )
     settings_history, asettings_history = CALLS.call(
         "greylist.settings_history",
-        GreylistSignatures.settings_history,
+        GreylistInterface.settings_history,
         is_brief=True,
-        returns=Returns[list[SettingsChangeDict]],
         right="read",
         redact=_without_secrets,
     )
-    configure, aconfigure = CALLS.call("greylist.configure", GreylistSignatures.configure, right="change")
+    configure, aconfigure = CALLS.call("greylist.configure", GreylistInterface.configure, right="change")
     exemptions, aexemptions = CALLS.call(
-        "greylist.exemptions", GreylistSignatures.exemptions, is_brief=True, right="read"
+        "greylist.exemptions", GreylistInterface.exemptions, is_brief=True, right="read"
     )
     renew_exemptions, arenew_exemptions = CALLS.call(
         "greylist.renew_exemptions",
-        GreylistSignatures.renew_exemptions,
-        returns=Returns[RenewedRangesDict],
+        GreylistInterface.renew_exemptions,
         repeatable=False,
         right="change",
     )

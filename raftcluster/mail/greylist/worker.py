@@ -1,8 +1,8 @@
 """The greylist in a worker process: the calls of `remote`, plus checks.
 
 Like `Greylist.check`, a valid check returns a verdict even if the node does not decide it. Authenticated mail then
-passes. For other mail, the reason is logged, and the last known value of the setting `on_unavailable` applies. If the
-application has never reached its node, the worker's argument of that name applies instead. The node counts such
+passes. For other mail, the reason is logged, and the worker's argument `on_unavailable` applies. Without that argument,
+the last known value of the setting of that name does, and mail passes as long as none is known. The node counts such
 verdicts as soon as it is reachable again. A check with an `instance` counts only once, however often it is retried.
 """
 
@@ -30,7 +30,7 @@ from raftcluster.internal.arguments import check_deadline, invalid
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
-from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
+from raftcluster.mail.greylist.machine.rules import PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.reasons import AUTHENTICATED
 from raftcluster.mail.greylist.remote import (
@@ -85,16 +85,15 @@ assert SLICE_MAILS <= LIST_ITEMS, "A slice fits into a list call."
 
 
 class WorkerGreylist(RemoteGreylist):
-    """The greylist in a worker process, `worker.greylist`. It forwards the calls of `Greylist` to the worker's node.
+    """`Node.greylist` in another process, with its checks.
 
     All methods may be called from any thread, but a callback must not call a method that blocks. Times are in seconds.
     """
 
-    def __init__(self, worker: StreamClient, on_unavailable: Action = PASS) -> None:
-        super().__init__(worker)
-        if on_unavailable not in (PASS, DEFER):
-            raise invalid("on_unavailable", on_unavailable, 'give "pass" or "defer"')
-        self._on_unavailable: Action = on_unavailable
+    def __init__(self, client: StreamClient, on_unavailable: Action | None = None) -> None:
+        super().__init__(client)
+        self._lasting = client.lasting
+        self._on_unavailable = on_unavailable
         # The last answer and its verdict, cached because simultaneous first attempts get identical answers.
         self._last: tuple[Value, Verdict | None] = ([], None)
 
@@ -120,9 +119,9 @@ class WorkerGreylist(RemoteGreylist):
 
         Returns:
             The verdict. If the node is down or does not answer in time, for example under overload, authenticated
-            mail passes, and other mail gets a `degraded` verdict. That verdict follows the last known value of the
-            setting `on_unavailable`. With `local` the mail passes. If the application has never learned that setting,
-            the worker's argument `on_unavailable` decides.
+            mail passes, and other mail gets a `degraded` verdict. That verdict follows the worker's argument
+            `on_unavailable`, or else the last known value of that setting. With `local`, or if the application has
+            never learned the setting, the mail passes.
 
         Raises:
             Rejected: The client is not an IP address, the recipient is empty, an argument has the wrong type, or the
@@ -130,7 +129,7 @@ class WorkerGreylist(RemoteGreylist):
             Unavailable: The worker is closed.
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
-        connection = self._client.connection()
+        connection = self._lasting.connection()
         try:
             kind, value = connection.wait(self._outgoing(fields, deadline))
         except _UNSENT as error:
@@ -152,7 +151,7 @@ class WorkerGreylist(RemoteGreylist):
     ) -> Verdict:
         """The asyncio version of `check`. Under overload, it waits for room within its deadline."""
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
-        connection = self._client.connection()
+        connection = self._lasting.connection()
         try:
             kind, value = await connection.await_(self._outgoing(fields, deadline))
         except _UNSENT as error:
@@ -187,7 +186,7 @@ class WorkerGreylist(RemoteGreylist):
             Rejected: The check is too large to be sent. The callback is then not called.
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
-        connection = self._client.connection()
+        connection = self._lasting.connection()
         outgoing = self._outgoing(fields, deadline)
         connection.check_room(1)
         connection.send(outgoing, partial(self._call_back, callback, connection, fields))
@@ -206,7 +205,7 @@ class WorkerGreylist(RemoteGreylist):
             Rejected: A mail is invalid, or the caller is a callback on the connection's thread. No mail was checked.
             Unavailable: The worker is closed.
         """
-        connection = self._client.connection()
+        connection = self._lasting.connection()
         connection.check_may_wait()
         mails = to_mails(mails)
         check_deadline(deadline)
@@ -227,9 +226,9 @@ class WorkerGreylist(RemoteGreylist):
         mails = to_mails(mails)
         check_deadline(deadline)
         if len(mails) > LIST_IN_FLIGHT:
-            return await self._sliced(self._client.connection(), mails, deadline).arun()
+            return await self._sliced(self._lasting.connection(), mails, deadline).arun()
         parts = _valid_parts(mails)
-        connection = self._client.connection()
+        connection = self._lasting.connection()
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
 
@@ -266,7 +265,7 @@ class WorkerGreylist(RemoteGreylist):
         """
         mails = to_mails(mails)
         _check_limits(mails, deadline)
-        connection = self._client.connection()
+        connection = self._lasting.connection()
         connection.check_room(len(mails))
         for place, mail in enumerate(mails):
             try:
@@ -316,7 +315,7 @@ class WorkerGreylist(RemoteGreylist):
     def _outgoing_list(self, columns: _Columns, deadline: float) -> OutgoingCall:
         """Return the call for a slice of valid mails."""
         deadline = max(float(deadline), _LEAST_SECONDS)
-        patience = self._client.patience(deadline)
+        patience = self._lasting.patience(deadline)
         return OutgoingCall(CHECK_MANY, [*columns, deadline], None, deadline, patience, with_timeout=_with_deadline)
 
     def _call_back_list(
@@ -329,7 +328,7 @@ class WorkerGreylist(RemoteGreylist):
         elif isinstance(value, _UNDECIDED) and not _lacks_greylist(connection):
             callback(places, self._undecided(connection, [mails[place] for place in places], value))
         else:
-            callback(places, [self._client.error(connection, CHECK.name, value)] * len(places))
+            callback(places, [self._lasting.error(connection, CHECK.name, value)] * len(places))
 
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
         """Return the call for a check.
@@ -347,7 +346,9 @@ class WorkerGreylist(RemoteGreylist):
             mail = _to_mail(fields)
             check_types(mail)
             fields = [*_to_fields(mail._replace(helo=cut(mail.helo))), deadline]  # HELO may be bytes.
-        return OutgoingCall(CHECK, fields, None, deadline, self._client.patience(deadline), with_timeout=_with_deadline)
+        return OutgoingCall(
+            CHECK, fields, None, deadline, self._lasting.patience(deadline), with_timeout=_with_deadline
+        )
 
     def _call_back(
         self, callback: OnResult, connection: NodeConnection, fields: list[Value], kind: int, value: Value
@@ -363,7 +364,7 @@ class WorkerGreylist(RemoteGreylist):
         if kind == VALUE:
             return self._to_verdict(value)
         if not isinstance(value, _UNDECIDED):
-            raise self._client.error(connection, CHECK.name, value)
+            raise self._lasting.error(connection, CHECK.name, value)
         return self._without_node(connection, _to_mail(fields), value)
 
     def _to_verdict(self, value: Value) -> Verdict:
@@ -398,11 +399,12 @@ class WorkerGreylist(RemoteGreylist):
             cause = "the node did not decide"
             kind = type(error).__name__
         else:
-            action = self._on_unavailable
+            action = PASS
             delay = _DEFAULTS.delay
             text = _DEFAULTS.text
             cause = "this worker has never reached its node" if connection.about is None else "the node did not decide"
             kind = ""
+        action = self._on_unavailable or action
         effect = "passes without greylisting" if action == PASS else "is deferred"
         _warnings.warning(f"mail {effect}, because {cause}: {error}", kind=kind)
         text = about.get("text", text)  # In `without`, a node of 1.0 sends it as a format string.

@@ -29,6 +29,7 @@ from raftcluster.mail.maillog.entry import LOG, MailLogEntry
 from raftcluster.mail.maillog.exporter import Exporter
 from raftcluster.mail.maillog.files import LogPage
 from raftcluster.mail.maillog.formats import Device
+from raftcluster.mail.maillog.interface import MailLogInterface
 from raftcluster.mail.maillog.settings import PREFIX, MailLogSettings
 from raftcluster.mail.maillog.writer import MailLogWriter
 from raftcluster.mail.text import cut
@@ -51,7 +52,7 @@ class MailLogInternals:
     settings: MailLogSettings
 
 
-class MailLog:
+class MailLog(MailLogInterface):
     """This node's log of decisions about mail, with one entry per recipient of a message.
 
     The greylist logs its decisions here, and an application adds its own with `write`. The log is not replicated;
@@ -114,27 +115,6 @@ class MailLog:
         instance: str = "",
         source: str = "product",
     ) -> None:
-        """Log the decision of another protection, such as a virus scanner.
-
-        The call never blocks. Values are truncated to 1,000 characters. Nothing is logged while the mail log is
-        disabled.
-
-        Args:
-            category: The name of the protection.
-            action: What the protection decided.
-            client: The IP address of the SMTP client.
-            helo: The name that the client gave in HELO or EHLO.
-            sender, recipient: The envelope addresses, not those in the message's header.
-            reason: The reason for the decision.
-            message_id, subject: The corresponding fields of the message's header.
-            client_name: The host name of the client.
-            instance: The mail server's id for the SMTP transaction.
-            source: The name of the caller.
-
-        Raises:
-            Rejected: `category` or `action` is empty, or the category is reserved for the log's own entries.
-            Forked: This process is a fork of the one that opened the node.
-        """
         if os.getpid() != self._pid:
             raise Forked(
                 f"this node was opened in process {self._pid} and this is a fork of it",
@@ -180,26 +160,10 @@ class MailLog:
         return files.page(self._folder, after, since)
 
     def flush(self, seconds: float = 10.0) -> bool:
-        """Wait until all earlier entries are on disk, except any that had to be dropped.
-
-        Args:
-            seconds: The timeout.
-
-        Returns:
-            True if no entries are left to write, and False if the timeout expired.
-        """
         writer = self._writer
         return writer is None or writer.flush(seconds)
 
     def status(self) -> MailLogStatus:
-        """Return the state of the log.
-
-        Returns:
-            A dict. `enabled` is the setting of that name. `first` and `last` are the numbers of the oldest and the
-            newest entry, and `bytes` is the size of the files. `dropped` counts the entries that were dropped since the
-            log was opened or enabled, and `unsure` those that may be lost because a sync failed. `trouble` describes
-            the current problem, if any. `export` is the state of the export, or None if there is none.
-        """
         writer, exporter, size, first, last = self._writer, self._exporter, 0, 0, 0
         try:
             last = files.last_sequence(self._folder) if writer is None else writer.last

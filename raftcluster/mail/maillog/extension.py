@@ -44,7 +44,11 @@ class MailLogExtension(Extension):
     """The mail log extension. Once open, it provides this node's log as `maillog`, and all logs as `cluster_logs`."""
 
     name = "maillog"
-    calls = (replace(remote.WRITE, run=_write_once), remote.COUNT_DROPPED, *remote_reading.CALLS)
+    calls = (
+        replace(remote.WRITE, run=_write_once),
+        *(call for call in remote.CALLS if call is not remote.WRITE),
+        *remote_reading.CALLS,
+    )
     folders = (FOLDER,)
 
     def __init__(self) -> None:

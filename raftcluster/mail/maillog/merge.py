@@ -71,11 +71,6 @@ class Batch(NamedTuple):
     entries: list[Logged]
     notices: list[Notice]
 
-    def to_value(self) -> dict[str, Value]:
-        """Return the batch as plain values, the form in which `Client.logs` returns it."""
-        entries = [[node, entry.record()] for node, entry in self.entries]
-        return {"entries": entries, "notices": [[*each] for each in self.notices]}
-
 
 class LineBatch(NamedTuple):
     """A `Batch` before it is parsed."""
@@ -98,31 +93,13 @@ _Line = tuple[float, bytes]
 """A (timestamp, line) pair. The line has the format of `LineBatch.lines`."""
 _time: Final = itemgetter(0)
 
-Batches = Iterable[Batch | Mapping[str, Value]]
+Batches = Iterable[Batch]
 """The result of `Node.logs`, `Client.logs` or `read_logs`."""
 
 
 def greylist_entries(batches: Batches) -> Iterator[Logged]:
     """Return only the greylist's entries, without those of other protections or of the log itself."""
-    return (each for batch in batches for each in to_batch(batch).entries if each.entry.category == GREYLISTING)
-
-
-def to_batch(given: Batch | Mapping[str, Value]) -> Batch:
-    """Return `given` as a `Batch`, converting it from the plain form of `Client.logs` if necessary.
-
-    Fields from later versions are ignored.
-    """
-    if isinstance(given, Batch):
-        return given
-    entries = [Logged(node, _to_entry(record)) for node, record in given["entries"]]
-    return Batch(entries, [Notice(*each) for each in given["notices"]])
-
-
-def _to_entry(record: Mapping[str, Value]) -> MailLogEntry:
-    try:
-        return MailLogEntry(**record)
-    except TypeError:  # Unknown fields are rare, and filtering takes longer than creating the entry.
-        return MailLogEntry(**{name: record[name] for name in (*MailLogEntry._fields, "spf") if name in record})
+    return (each for batch in batches for each in batch.entries if each.entry.category == GREYLISTING)
 
 
 class MergedLogInternals(NamedTuple):

@@ -1,14 +1,20 @@
-"""Writes to the mail log from another process."""
+"""Access to the mail log from another process."""
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftcluster.calls.call import SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, declared_by
+from raftcluster.calls.remote_stream import RemoteIteration
 from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import twin
+from raftcluster.mail.maillog.interface import MailLogInterface
 from raftcluster.mail.text import cut
+
+if TYPE_CHECKING:
+    from raftcluster.mail.maillog.entry import MailLogEntry
 
 CALLS: Final = CallTable()
 
@@ -21,14 +27,24 @@ class _Owner(Protocol):
 
 
 class RemoteMailLog(ApiPart):
-    """Remote version of `Node.maillog`, with which another process logs the decisions of its own mail filters."""
+    """`Node.maillog` in another process, which logs the decisions of its own mail filters with it."""
 
-    def write(self, /, category: str, action: str, **about: str | bytes) -> None:
-        """Log the decision of a protection, such as a virus scanner. `MailLog.write` describes the arguments."""
-        entry = {"category": category, "action": action, **about}
+    flush, aflush = CALLS.call("maillog.flush", MailLogInterface.flush, waits="seconds", workers=False)
+    status, astatus = CALLS.call("maillog.status", MailLogInterface.status, workers=False)
+
+    @declared_by(MailLogInterface.write)
+    def write(self, entry: dict[str, Value]) -> None:
         self._send({name: cut(value) for name, value in entry.items()})
 
     awrite = twin(write)
+
+    def read(self, since: float = 0.0) -> Iterator[MailLogEntry]:
+        """Yield the node's own entries, oldest first, as `MailLog.read` does."""
+        from raftcluster.mail.maillog.remote_reading import LogCursor  # It imports parts of a node.
+
+        with RemoteIteration(LogCursor(self._client, since, follow=False, own_only=True)) as batches:
+            for batch in batches:
+                yield from (each.entry for each in batch.entries)
 
     def _send(self, entry: dict[str, Value]) -> None:
         self._client.call(WRITE.name, **entry)
@@ -39,7 +55,7 @@ def _count_dropped(extension: _Owner, *, counts: Value, since: float) -> None:
     extension.count_dropped(counts)
 
 
-WRITE: Final = CALLS.add(SocketCall("maillog.write", api=RemoteMailLog.write, is_brief=True))
+WRITE: Final = CALLS.add(SocketCall("maillog.write", api=MailLogInterface.write, is_brief=True))
 COUNT_DROPPED: Final = CALLS.add(
     SocketCall("maillog.count_dropped", run=_count_dropped, api=_count_dropped, is_brief=True)
 )

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid
@@ -13,15 +12,17 @@ from raftcluster.mail.greylist.lists.file_syntax import to_patterns
 from raftcluster.mail.greylist.lists.index import ListIndex
 from raftcluster.mail.greylist.lists.rules import ALLOW, ListEntry, ListQuery
 from raftcluster.mail.greylist.machine.rules import normal_recipient, normal_sender
+from raftcluster.mail.maillog.entry import MailLogEntry
+from raftcluster.mail.maillog.merge import Batch, Batches
 
 
 def select_logs(
-    batches: Iterable[Mapping[str, Any]],
+    batches: Batches,
     *,
     client: str | None = None,
     sender: str | None = None,
     recipient: str | None = None,
-) -> Iterator[Mapping[str, Any]]:
+) -> Iterator[Batch]:
     """Filter a mail log, keeping the entries that match all given patterns.
 
     A pattern has the same syntax as a line in a file of the greylist's lists. It also matches other forms of a logged
@@ -29,7 +30,7 @@ def select_logs(
     international domain.
 
     Args:
-        batches: The result of `Client.logs`.
+        batches: The result of `Node.logs` or `read_logs`.
         client: The pattern for the client's address or name.
         sender: The pattern for the sender. An empty one selects the null sender.
         recipient: The pattern for the recipient.
@@ -43,7 +44,7 @@ def select_logs(
     given = {"client": client, "sender": sender, "recipient": recipient}
     indexes = {about: _index(about, written) for about, written in given.items() if written is not None}
     for batch in batches:
-        yield {**batch, "entries": [each for each in batch["entries"] if _is_match(indexes, each[1])]}
+        yield batch._replace(entries=[each for each in batch.entries if _is_match(indexes, each.entry)])
 
 
 def _index(about: str, written: str) -> ListIndex:
@@ -57,19 +58,19 @@ def _index(about: str, written: str) -> ListIndex:
     return ListIndex([ListEntry(ALLOW, kind, pattern, "", "", "", 0, None) for kind, pattern in patterns], 0)
 
 
-def _is_match(indexes: Mapping[str, ListIndex], entry: Mapping[str, Any]) -> bool:
+def _is_match(indexes: Mapping[str, ListIndex], entry: MailLogEntry) -> bool:
     try:
         return all(_has_match(index, about, entry) for about, index in indexes.items())
     except Rejected:  # The field is missing or invalid.
         return False
 
 
-def _has_match(index: ListIndex, about: str, entry: Mapping[str, Any]) -> bool:
+def _has_match(index: ListIndex, about: str, entry: MailLogEntry) -> bool:
     """Match one field of an entry. `index` has patterns for no other field, so those are left empty."""
-    written = entry.get(about, "")
-    name = entry.get("client_name", "") if about == "client" else ""
-    # The log omits empty fields. They mean the null sender or a nameless client only in an entry about a mail.
-    if not (written or name or entry.get("recipient")):
+    written = getattr(entry, about)
+    name = entry.client_name if about == "client" else ""
+    # Empty fields mean the null sender or a nameless client only in an entry about a mail.
+    if not (written or name or entry.recipient):
         return False
     if about == "client":
         queries = [ListQuery(written, name, b"", b"")]

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import builtins
 import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftcluster.calls.call import SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import check_deadline
@@ -23,19 +22,6 @@ from raftcluster.mail.quarantine.machine import KINDS
 from raftcluster.mail.quarantine.release import malware_error
 from raftcluster.mail.quarantine.results import check_discarded, check_released
 from raftcluster.mail.quarantine.sending import send_to_hold
-from raftcluster.mail.results import (
-    CensusPageDict,
-    DiscardedDict,
-    FoundMessageDict,
-    ListingDict,
-    MessageDetailsDict,
-    QuarantineSettingsDict,
-    QuarantineUsageDict,
-    RecipientStateDict,
-    ReleaseOutcomeDict,
-    SearchPageDict,
-    SelectionPageDict,
-)
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.copies.census import Census
@@ -106,10 +92,12 @@ def _discarded(extension: _Owner, **arguments: Any) -> Value:
 
 
 def _census(extension: _Owner, *, after: str = "") -> Value:
+    """Count the copies of one page of messages, starting after the id `after`. Each host checks its own files."""
     return extension.census.page(after)._asdict()
 
 
-def _copies(extension: _Owner, *, id: str) -> Value:
+def _copies(extension: _Owner, id: str) -> dict[str, str] | None:
+    """Return the state of each host's copy of a message, by host name, or None if an application stores it."""
     return extension.census.of_message(id)
 
 
@@ -163,28 +151,17 @@ class RemoteQuarantine(ApiPart):
 
     ahold = twin(hold)
 
-    list, alist = CALLS.call(
-        "quarantine.list", Quarantine.list, returns=Returns[ListingDict], right="change", sends_consistency=True
-    )
-    search, asearch = CALLS.call(
-        "quarantine.search", Quarantine.search, returns=Returns[SearchPageDict], right="change", sends_consistency=True
-    )
-    describe, adescribe = CALLS.call(
-        "quarantine.describe", Quarantine.describe, returns=Returns[FoundMessageDict], right="change"
-    )
+    list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change", sends_consistency=True)
+    search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change", sends_consistency=True)
+    describe, adescribe = CALLS.call("quarantine.describe", Quarantine.describe, right="change")
     is_malware, ais_malware = CALLS.call("quarantine.is_malware", Quarantine.is_malware, right="change")
-    show, ashow = CALLS.call("quarantine.show", Quarantine.show, returns=Returns[MessageDetailsDict], right="change")
-    headers, aheaders = CALLS.call(
-        "quarantine.headers", Quarantine.headers, returns=Returns[builtins.list[builtins.list[str]]], right="change"
-    )
-    export, aexport = CALLS.listed(
-        "quarantine.export", Quarantine.export, _exported, returns=Returns[bytes], workers=False, to_result=b"".join
-    )
+    show, ashow = CALLS.call("quarantine.show", Quarantine.show, right="change")
+    headers, aheaders = CALLS.call("quarantine.headers", Quarantine.headers, right="change")
+    export, aexport = CALLS.listed("quarantine.export", Quarantine.export, _exported, workers=False, to_result=b"".join)
     release, arelease = CALLS.call(
         "quarantine.release",
         Quarantine.release,
         prepare=_to_release,
-        returns=Returns[RecipientStateDict],
         repeatable=False,
         right="change",
     )
@@ -192,20 +169,16 @@ class RemoteQuarantine(ApiPart):
         "quarantine.release_alone",
         Quarantine.release_alone,
         prepare=_to_release,
-        returns=Returns[RecipientStateDict],
         repeatable=False,
         workers=False,
     )
     discard, adiscard = CALLS.call("quarantine.discard", Quarantine.discard, right="change")
-    select, aselect = CALLS.call(
-        "quarantine.select", Quarantine.select, returns=Returns[SelectionPageDict], right="change"
-    )
+    select, aselect = CALLS.call("quarantine.select", Quarantine.select, right="change")
     release_many, arelease_many = CALLS.call(
         "quarantine.release_many",
         Quarantine.release_many,
         _released,
-        check=lambda result: check_released(result, [each["outcome"] for each in result]),
-        returns=Returns[builtins.list[ReleaseOutcomeDict]],
+        check=lambda result: check_released(result, [each.outcome for each in result]),
         repeatable=False,
         right="change",
     )
@@ -213,32 +186,23 @@ class RemoteQuarantine(ApiPart):
         "quarantine.discard_many",
         Quarantine.discard_many,
         _discarded,
-        check=lambda result: check_discarded(result, result["claimed"]),
-        returns=Returns[DiscardedDict],
+        check=lambda result: check_discarded(result, result.claimed),
         right="change",
     )
-    settings, asettings = CALLS.call(
-        "quarantine.settings", Quarantine.settings, returns=Returns[QuarantineSettingsDict], right="read"
-    )
+    settings, asettings = CALLS.call("quarantine.settings", Quarantine.settings, right="read")
     settings_after, asettings_after = CALLS.call(
         "quarantine.settings_after",
         Quarantine.settings_after,
         is_brief=True,
-        returns=Returns[QuarantineSettingsDict],
         right="read",
     )
     configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")
-    usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, returns=Returns[QuarantineUsageDict], right="read")
+    usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, right="read")
     new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id, is_brief=True)
     capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
 
-    @CALLS.declared("quarantine.census", _census)
-    def _census(self, after: str = "") -> CensusPageDict:
-        """Count the copies of one page of messages, starting after the id `after`. Each host checks its own files."""
-
-    @CALLS.declared("quarantine.copies", _copies, right="change")
-    def _copies(self, id: str) -> dict[str, str] | None:
-        """Return the state of each host's copy of a message, by host name, or None if an application stores it."""
+    _census = CALLS.call("quarantine.census", _census, _census, workers=False)[0]
+    _copies = CALLS.call("quarantine.copies", _copies, _copies, workers=False, right="change")[0]
 
     @property
     def _internals(self) -> RemoteQuarantineInternals:

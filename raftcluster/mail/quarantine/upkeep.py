@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.incomplete import report_of
 from raftcluster.mail.quarantine.machine import ID_BYTES
 from raftcluster.mail.quarantine.remote import RemoteQuarantine
 from raftcluster.mail.quarantine.results import Discarded
+from raftcluster.mail.quarantine.search.selection import SelectedMessage
+from raftcluster.mail.quarantine.settings import QuarantineSettings
 
 ID_DIGITS: Final = 2 * ID_BYTES
 """Number of hexadecimal digits in a message id."""
@@ -48,24 +50,24 @@ def check_ids(ids: Sequence[str], advice: str = "") -> None:
             )
 
 
-def plan_discard(ids: Sequence[str], selected: Sequence[Mapping[str, Any]]) -> Plan:
+def plan_discard(ids: Sequence[str], selected: Sequence[SelectedMessage]) -> Plan:
     """Plan to discard the messages with these `ids`, or else those that `Quarantine.select` found.
 
     A selected message is skipped if a recipient outside the selection would lose it too.
     """
-    taken = [each["id"] for each in selected if not each["others"]]
-    shared = [each["id"] for each in selected if each["others"]]
+    taken = [each.id for each in selected if not each.others]
+    shared = [each.id for each in selected if each.others]
     return Plan(list(dict.fromkeys(ids)) or taken, shared)
 
 
-def plan_release(ids: Sequence[str], selected: Sequence[Mapping[str, Any]], *, malware: bool) -> Plan:
+def plan_release(ids: Sequence[str], selected: Sequence[SelectedMessage], *, malware: bool) -> Plan:
     """Plan to release the messages with these `ids`, or else the selected ones for which a recipient is waiting.
 
     The plan lists selected messages oldest first, and skips those flagged as malware unless `malware` is true.
     """
-    waiting = [each for each in reversed(selected) if each["waiting"]]
-    infected = {each["id"] for each in waiting if each["malware"] and not malware}
-    taken = [each["id"] for each in waiting if each["id"] not in infected]
+    waiting = [each for each in reversed(selected) if each.waiting]
+    infected = {each.id for each in waiting if each.malware and not malware}
+    taken = [each.id for each in waiting if each.id not in infected]
     return Plan(list(dict.fromkeys(ids)) or taken, sorted(infected))
 
 
@@ -75,31 +77,33 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
     claimed: list[str] = []
     for start in range(0, len(ids), _DISCARD_STEP):
         done = report_of(quarantine.discard_many, ids[start : start + _DISCARD_STEP], author=author, reason=reason)
-        discarded += done["messages"]
-        claimed += done["claimed"]
+        discarded += done.messages
+        claimed += done.claimed
     return Discarded(discarded, claimed)
 
 
-def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> float | None:
+def expiry_cutoff(
+    quarantine: RemoteQuarantine, present: QuarantineSettings, future: QuarantineSettings
+) -> float | None:
     """Return the cutoff of the `future` retention, in milliseconds: mail captured before that time would expire.
 
     Returns None if the retention is not shortened, or if the held message with the oldest id is not that old.
     """
-    if future["retention"] >= present["retention"]:
+    if future.retention >= present.retention:
         return None
-    cutoff: float = 1000 * (time.time() - future["retention"])
+    cutoff: float = 1000 * (time.time() - future.retention)
     page = quarantine.list(limit=1)
-    while not page["messages"] and page["next"]:
-        page = quarantine.list(page["next"], limit=1)
-    return cutoff if any(each["captured"] < cutoff for each in page["messages"]) else None
+    while not page.messages and page.next:
+        page = quarantine.list(page.next, limit=1)
+    return cutoff if any(each.captured < cutoff for each in page.messages) else None
 
 
-def messages_to_evict(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> int:
+def messages_to_evict(quarantine: RemoteQuarantine, present: QuarantineSettings, future: QuarantineSettings) -> int:
     """Return the number of held messages beyond the message limit of the `future` settings, which would be evicted.
 
     The result is 0 if the settings do not change, or if `when_full` will not be `evict`.
     """
-    if future["when_full"] != "evict" or future == present:
+    if future.when_full != "evict" or future == present:
         return 0
-    surplus: int = quarantine.usage()["messages"] - future["messages"]
+    surplus: int = quarantine.usage()["messages"] - future.messages
     return max(0, surplus)

@@ -19,7 +19,7 @@ from typing import Final
 
 from raftcluster.internal.arguments import invalid
 from raftcluster.mail.maillog.entry import GREYLISTING, PASSED, MailLogEntry
-from raftcluster.mail.maillog.merge import Batches, Logged, to_batch
+from raftcluster.mail.maillog.merge import Batches, Logged
 from raftcluster.mail.maillog.waits import (
     DEFERRALS,
     REPORT_PASSES,
@@ -150,7 +150,7 @@ class _Figures:
 
     def read(self, batches: Batches) -> Iterator[Logged]:
         """Yield the greylist's log entries, and record any gaps in the log."""
-        for entries, notices in map(to_batch, batches):
+        for entries, notices in batches:
             self._silent.update(notices)
             for each in entries:
                 if each.entry.time < self._oldest:

@@ -26,6 +26,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.machines import absence
 from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.call_threads import in_thread
 
 if TYPE_CHECKING:
@@ -104,6 +105,7 @@ def listed(node: CoreNode) -> list[dict[str, Value]]:
     return [_public(link) for link in _valid(node)]
 
 
+@draws_one_id
 def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -> dict[str, Value]:
     """Withdraw the link with this id on all members. See `Client.withdraw_desk_link`."""
     _catch_up(node)

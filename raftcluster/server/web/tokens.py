@@ -18,6 +18,7 @@ from raftcluster.errors import Incomplete, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.private import internals
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import exists
 from raftcluster.server.web import desk_links
 
@@ -40,6 +41,7 @@ DESK: Final = "desk"
 """The scope of help desk links."""
 
 
+@draws_one_id
 def issue(
     node: CoreNode, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
 ) -> dict[str, Value]:
@@ -62,6 +64,7 @@ def issue(
     return {"token": f"{claim}.{_signature(secret(node), claim)}", "expires": expires}
 
 
+@draws_one_id
 def revoke(node: CoreNode, *, author: str = "") -> dict[str, Value]:
     """Revoke all tokens and links for this node's web server. See `Client.revoke_web_tokens`."""
     _renew_secret(node)

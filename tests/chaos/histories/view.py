@@ -50,13 +50,13 @@ def local_view(host: Host) -> View | None:
     with suppress(RaftclusterError):
         if status := host.status():
             certificates = host.client.certs.show()
-            tokens = [each for each in host.client.tokens.list() if not each["revoked"] and not each["used_by"]]
+            tokens = [each for each in host.client.tokens.list() if not each.revoked and not each.used_by]
             return View(
                 {each["name"]: _member(each) for each in status["members"]},
                 list(status.get("preferred", ())),
-                {each["token_id"]: each["name"] for each in tokens},
-                certificates["generation"],
-                bool(certificates["pending"] or certificates["due"]),
+                {each.token_id: each.name for each in tokens},
+                certificates.generation,
+                bool(certificates.pending or certificates.due),
                 next((each["name"] for each in status["members"] if each["id"] == status["leader"]), None),
             )
     return None

@@ -104,9 +104,9 @@ class Traffic:
 
     def envelopes(self, host: Host) -> list[str]:
         pages = [host.client.quarantine.list(consistency="local")]
-        while pages[-1]["next"]:
-            pages.append(host.client.quarantine.list(pages[-1]["next"], consistency="local"))
-        return [message["id"] for page in pages for message in page["messages"]]
+        while pages[-1].next:
+            pages.append(host.client.quarantine.list(pages[-1].next, consistency="local"))
+        return [message.id for page in pages for message in page.messages]
 
     def has_file(self, host: Host, message: str) -> bool:
         try:

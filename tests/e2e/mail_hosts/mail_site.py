@@ -104,14 +104,14 @@ class MailSite:
         return self.mailboxes.take()
 
     def held(self) -> list[str]:
-        return [each["id"] for each in self.quarantine.list(consistency="local")["messages"]]
+        return [each.id for each in self.quarantine.list(consistency="local").messages]
 
     def release_all(self) -> list[Stored]:
         """Release all held mail to all its recipients, discard it, and return what reaches the mailboxes."""
         answers = [
-            self.quarantine.release(ident, recipient["number"])["detail"]
+            self.quarantine.release(ident, recipient.number).detail
             for ident in self.held()
-            for recipient in self.quarantine.show(ident)["recipients"]
+            for recipient in self.quarantine.show(ident).recipients
         ]
         assert answers, f"nothing is held\n{self.postfix.log()}"
         self.discard_all()

@@ -72,7 +72,7 @@ def test_valid_recipients_are_accepted_during_recipient_table_updates(system_log
             for number in range(CHANGES):
                 files, started = clients[number % 3], time.monotonic()
                 change = files.put("recipients.table", pack("", staff + table(f"new{number}")))
-                files.results("recipients.table", change["revision"], wait=60)
+                files.results("recipients.table", change.revision, deadline=60)
                 assert [each.answer(f"new{number}") for each in hosts] == [250] * 3
                 seconds.append(time.monotonic() - started)
         print(f"\n{CHANGES} changes of {len(users)} recipients, load {os.getloadavg()[0]:.1f}")

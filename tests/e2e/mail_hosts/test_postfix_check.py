@@ -81,12 +81,10 @@ class CheckedMailHost:
         quarantine = self._client.quarantine
 
         def held() -> list[str]:
-            return [
-                each["id"] for each in quarantine.list(consistency="local")["messages"] if each["reason"] == subject
-            ]
+            return [each.id for each in quarantine.list(consistency="local").messages if each.reason == subject]
 
         (ident,) = eventually(held, READY_SECONDS, f"the message {subject!r} is held")
-        numbers = {each["address"].decode(): each["number"] for each in quarantine.show(ident)["recipients"]}
+        numbers = {each.address.decode(): each.number for each in quarantine.show(ident).recipients}
         quarantine.release(ident, numbers[recipient])
 
     def delivered_to(self, subject: str) -> list[str]:

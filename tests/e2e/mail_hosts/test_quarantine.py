@@ -115,4 +115,4 @@ def test_no_mail_is_lost_or_misdelivered_when_nodes_are_killed(
         assert [row["delivered"] for row in records(site)] == [1] * MAILS
         assert logged("status=bounced") == 0
         for recipient, count in again.items():  # A node that dies after Postfix's answer leaves its claim to run out.
-            assert site.client(1).quarantine.show(ids[recipient])["recipients"][0]["claims"] >= count
+            assert site.client(1).quarantine.show(ids[recipient]).recipients[0].claims >= count

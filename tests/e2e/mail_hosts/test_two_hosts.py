@@ -111,11 +111,11 @@ class Traffic:
     def _release(self, number: int, serial: int) -> str:
         """Release the newest mail, which may have been held a moment ago."""
         quarantine = self._site.client(number).quarantine
-        newest = quarantine.search(limit=1, consistency="local")["messages"]
-        if not newest or newest[0]["id"] in self._released_ids:
+        newest = quarantine.search(limit=1, consistency="local").messages
+        if not newest or newest[0].id in self._released_ids:
             return "looks without new mail"
-        self._released_ids.add(newest[0]["id"])
-        self.released.append(quarantine.release(newest[0]["id"], 1)["address"].decode())
+        self._released_ids.add(newest[0].id)
+        self.released.append(quarantine.release(newest[0].id, 1).address.decode())
         return "mails released"
 
 

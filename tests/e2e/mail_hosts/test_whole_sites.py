@@ -208,9 +208,9 @@ def test_always_bcc_archive_gets_a_copy_of_released_mail(site: MailSite, key: Dk
         assert list(unmarked) == [ANN, ARCHIVE, BOB]
         assert site.send(BULK, [ANN], message) == []
         (ident,) = site.held()
-        numbers = {each["address"].decode(): each["number"] for each in site.quarantine.show(ident)["recipients"]}
+        numbers = {each.address.decode(): each.number for each in site.quarantine.show(ident).recipients}
         assert sorted(numbers) == [ANN, ARCHIVE, BOB]
-        released = site.arrived(site.quarantine.release(ident, numbers[ANN])["detail"])
+        released = site.arrived(site.quarantine.release(ident, numbers[ANN]).detail)
     assert list(map(without_traces, released)) == [unmarked[ANN], unmarked[ARCHIVE]]
     assert all(key.is_verified(each.content) for each in released)
 

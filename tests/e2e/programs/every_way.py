@@ -43,8 +43,8 @@ def read_streams(caller: Worker | Client, prefix: str) -> None:
     with caller.config.watch(prefix, since=caller.config.revision()) as watch:
         for some in (changes[:2], changes[2:3], changes[3:-1], changes[-1:]):
             revision = caller.config.transact([], some, deadline=SECONDS)
-        assert [change["value"] for change in islice(watch, len(values))] == values
-    assert [entry["value"] for entry in caller.config.at(revision, prefix).values()] == values
+        assert [change.value for change in islice(watch, len(values))] == values
+    assert [entry.value for entry in caller.config.at(revision, prefix).values()] == values
     assert caller.config.keys(prefix) == keys
 
 

@@ -58,7 +58,7 @@ class Site:
             self._join(self._add(name, ()), role)
         voters = 1 + [*others.values()].count("voter")
         eventually(lambda: len(self.mx1.client.status()["voters"]) == voters, SECONDS, "all voters vote")
-        eventually(lambda: self.mx1.client.certs.show()["pending"] is None, SECONDS, "the certificates are renewed")
+        eventually(lambda: self.mx1.client.certs.show().pending is None, SECONDS, "the certificates are renewed")
 
     def health(self) -> NodeHealth:
         return NodeHealth.from_status(self.mx1.client.status())

@@ -105,7 +105,7 @@ def test_status_page_counts_observers_separately_from_voters(
 ) -> None:
     first = cluster.nodes[0]
     observer = Served("web1", tmp_path, *free_ports(2))
-    token = str(first.client.members.invite("web1", observer=True)["token"])
+    token = str(first.client.members.invite("web1", observer=True))
     join_with_retries(
         observer.directory, address=first.place, token=token, node="web1", listen=observer.place, product=PRODUCT
     )

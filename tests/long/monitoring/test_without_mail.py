@@ -60,9 +60,10 @@ def test_status_page_shows_only_members_and_alarms_when_mail_is_disabled(
     with Service(path, web="127.0.0.1:0", ready_seconds=60) as first:
         web = WebClient(path)
         invitation = web.control.members.invite("app2")
-        address = (invitation["host"], invitation["port"])
+        member = web.control.members.get(first.node.id)
+        address = (member.host, member.port)
         listen = ("127.0.0.1", free_ports(1)[0])
-        raftcluster.join(tmp_path / "app2", address=address, token=invitation["token"], node="app2", listen=listen)
+        raftcluster.join(tmp_path / "app2", address=address, token=str(invitation), node="app2", listen=listen)
         with Service(tmp_path / "app2", ready_seconds=60):
             eventually(lambda: len(first.node.status()["voters"]) == 2)
             page.goto(f"{web.url}#token={web.token}")

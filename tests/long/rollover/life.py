@@ -97,7 +97,7 @@ def live(
                 do("rotate", lambda: _rotate(members[0]))
             load.end()
         wrong = retried(lambda: load.wrong(members), "the counts")
-        number = _shown(members[0])["generation"]
+        number = _shown(members[0]).generation
         names = list(dict.fromkeys(span.name for span in spans))
         stretches = [_measured(load, [span for span in spans if span.name == name]) for name in names]
         return Life(size, stretches, load.errors, load.degraded(), wrong, number)
@@ -115,12 +115,12 @@ class _Span:
 
 
 def _lived(name: str, members: Sequence[Served], act: Callable[[], None]) -> _Span:
-    before = _shown(members[0])["generation"]
+    before = _shown(members[0]).generation
     begun, cpu_s = time.monotonic(), _cpu_seconds(members)
     act()
     ended, cpu_s = time.monotonic(), _cpu_seconds(members) - cpu_s
-    rows = _shown(members[0])["generations"]
-    took = [each["took_s"] for each in rows if each["generation"] > before and each["took_s"]]
+    rows = _shown(members[0]).generations
+    took = [each.took_s for each in rows if each.generation > before and each.took_s]
     return _Span(name, begun, ended, took, cpu_s / len(members))
 
 
@@ -176,7 +176,7 @@ def _quiet(node: Served) -> None:
 
     def is_quiet() -> bool:
         shown = _shown(node)
-        return shown["pending"] is None and not shown["due"]
+        return shown.pending is None and not shown.due
 
     _until(is_quiet, "certificates are in force")
 

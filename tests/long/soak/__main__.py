@@ -199,7 +199,7 @@ class Soak:
                 shown = [each.client.certs.show() for each in self._cluster.nodes]
             except RaftclusterError:
                 return False
-            return all(each["generation"] == number and each["pending"] is None for each in shown)
+            return all(each.generation == number and each.pending is None for each in shown)
 
         eventually(active, SETTLE_SECONDS, f"generation {number} is in force")
         self.events["rotations"] += 1

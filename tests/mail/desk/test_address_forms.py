@@ -14,6 +14,7 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.search.index_file import to_lines
 from raftcluster.mail.quarantine.search.matching import sender_spellings, to_terms
 from raftcluster.mail.quarantine.search.selection import AddressPattern
+from raftcluster.types import Batch, Logged, MailLogEntry
 
 RECIPIENT = "box@site.example"
 DOMAINS = [["partner.example", "Partner.Example"], ["bücher.example", "xn--bcher-kva.example"]]
@@ -37,9 +38,9 @@ def log_entry(sender):
 
 def results_by_search(typed, sender):
     """Return for each kind of search whether it finds the sender's mail."""
-    (batch,) = select_logs([{"entries": [("mx1", log_entry(sender))]}], sender=typed)
+    (batch,) = select_logs([Batch([Logged("mx1", MailLogEntry(0, "Passed", **log_entry(sender)))], [])], sender=typed)
     return {
-        "logs": bool(batch["entries"]),
+        "logs": bool(batch.entries),
         "quarantine": is_held_mail_found(typed, sender, by_words=False),
         **results_at_desk(typed, sender),
     }

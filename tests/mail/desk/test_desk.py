@@ -215,9 +215,9 @@ def test_desk_search_ignores_word_order(web: WebClient, lmtp: int) -> None:
     assert search_all(web, "held", "Jörg 山田") == []
     assert len(web.desk("held", subject="4711 Rechnung")["mails"]) == 2
     quarantine = web.control.quarantine
-    assert quarantine.search(subject="Rechnung 4711")["messages"] == []
-    assert quarantine.search(sender="Jörg Müller")["messages"] == []
-    assert len(quarantine.search(subject="März 4711")["messages"]) == 1
+    assert quarantine.search(subject="Rechnung 4711").messages == []
+    assert quarantine.search(sender="Jörg Müller").messages == []
+    assert len(quarantine.search(subject="März 4711").messages) == 1
 
 
 def test_search_matches_the_from_header_of_forwarded_mail_and_bounces(web: WebClient, lmtp: int) -> None:

@@ -16,7 +16,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.entry import MailLogEntry, cut, parse, sequence_of, to_lines
 from raftcluster.mail.maillog.files import Appender
-from raftcluster.mail.maillog.merge import Batch, Logged, to_batch
+from raftcluster.mail.maillog.merge import LineBatch
 from raftcluster.mail.maillog.settings import MailLogSettings
 
 SMALL = MailLogSettings(file_bytes=64 * 1024, keep_bytes=256 * 1024)
@@ -436,5 +436,5 @@ def test_spf_result_survives_serialization() -> None:
     assert logged is not None
     assert logged == parse(to_lines([(*deferral, "")], 17))
     assert json.loads(logged.line(17))["spf"] == "fail"
-    [received] = to_batch(Batch([Logged("mx1", logged)], []).to_value()).entries
+    [received] = LineBatch(b"mx1\t" + logged.line(17), []).parsed().entries
     assert (received.entry, received.entry.spf) == (logged, "fail")

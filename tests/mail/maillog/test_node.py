@@ -102,7 +102,7 @@ def test_merged_log_is_parsed_on_the_client(service: raftcluster.Service, monkey
             "antispam", "Deleted", **dict.fromkeys(("helo", "sender", "subject"), f"{number}{'ü' * 990}")
         )
     assert node.maillog.flush()
-    wanted = [["mx1", each.record()] for each in node.maillog.read()]
+    wanted = [("mx1", each) for each in node.maillog.read()]
     threads = set()
 
     def parse(line: bytes) -> entry.MailLogEntry | None:
@@ -110,12 +110,12 @@ def test_merged_log_is_parsed_on_the_client(service: raftcluster.Service, monkey
         return real(line)
 
     async def asynchronously() -> list[Any]:
-        return [each async for batch in client.alogs(1.0) for each in batch["entries"]]
+        return [each async for batch in client.alogs(1.0) for each in batch.entries]
 
     real = entry.parse
     for module in (entry, files, merge):
         monkeypatch.setattr(module, "parse", parse)
-    assert [each for batch in client.logs(1.0) for each in batch["entries"]] == asyncio.run(asynchronously()) == wanted
+    assert [each for batch in client.logs(1.0) for each in batch.entries] == asyncio.run(asynchronously()) == wanted
     assert len(wanted) == 300
     assert threads == {threading.current_thread()}
 

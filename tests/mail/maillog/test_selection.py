@@ -3,6 +3,7 @@
 import pytest
 
 from raftcluster import select_logs
+from raftcluster.types import Batch, Logged, MailLogEntry
 
 
 @pytest.mark.parametrize(
@@ -17,6 +18,7 @@ from raftcluster import select_logs
     ],
 )
 def test_filter_matches_an_entry_even_if_unrelated_fields_are_missing(about, pattern, entry):
-    gap = {"category": "log", "action": "Dropped", "lost": 7}
-    (batch,) = select_logs([{"entries": [("mx1", entry), ("mx1", gap)]}], **{about: pattern})
-    assert batch["entries"] == [("mx1", entry)]
+    wanted = Logged("mx1", MailLogEntry(0, "Passed", **entry))
+    gap = Logged("mx1", MailLogEntry(0, "Dropped", category="log", lost=7))
+    (batch,) = select_logs([Batch([wanted, gap], [])], **{about: pattern})
+    assert batch.entries == [wanted]

@@ -91,7 +91,7 @@ def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatc
     assert done.returncode == Damaged.exit_code
     assert f"with no intact copy: 2, such as {' '.join(sorted([lost, ruined]))}\n" in done.stdout
     assert site.node.verify().verdict == "damaged"
-    assert Client(site.cluster.path(0) / "control.sock").verify()["verdict"] == "damaged"
+    assert Client(site.cluster.path(0) / "control.sock").verify().verdict == "damaged"
     assert [site.intact(ident) for ident in site.ids] == ["yes", "no", "no"]
     assert "the message is lost" in site.run("quarantine", "release", lost, "1").stderr
     eventually(lambda: site.node.status()["quarantine"]["damaged"] == 1, what="the status counts the damaged file")

@@ -14,6 +14,7 @@ import pytest
 from raftcluster import Envelope, Node, SmtpDelivery, read_events
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, UnknownMessage
+from raftcluster.types import RecipientState
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.gateways import Gateway
 from tests.support.helpers import eventually
@@ -176,29 +177,29 @@ def release_and_kill(gateways: ServedCluster, server: SmtpServer, moment: str) -
         holder.client.quarantine.release(ident, 1, claim=CLAIM_SECONDS)
     server.before.clear()
     row = eventually(lambda: claimed(other, ident), SECONDS, "the other node has the claim")
-    return ident, other, row["until"]
+    return ident, other, row.until
 
 
-def claimed(node: Served, ident: str) -> dict[str, Any]:
-    row: dict[str, Any] = retried(lambda: node.client.quarantine.show(ident), "it has the message")["recipients"][0]
-    return row if row["state"] == "claimed" else {}
+def claimed(node: Served, ident: str) -> RecipientState | None:
+    row = retried(lambda: node.client.quarantine.show(ident), "it has the message").recipients[0]
+    return row if row.state == "claimed" else None
 
 
-def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> dict[str, Any]:
+def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> RecipientState:
     """Release it once the claim has ended; fail when that is possible earlier."""
 
-    def attempt() -> dict[str, Any]:
+    def attempt() -> RecipientState | None:
         try:
-            return dict(node.client.quarantine.release(ident, 1))
+            return node.client.quarantine.release(ident, 1)
         except Unavailable:
-            return {}
+            return None
         except Rejected as error:
             if error.code != Claimed.code:
                 raise
-            return {}
+            return None
 
     done = eventually(attempt, SECONDS, "it is released")
-    assert done["since"] >= until, "not before the dead node's claim had ended"
+    assert done.since >= until, "not before the dead node's claim had ended"
     return done
 
 
@@ -208,7 +209,7 @@ def test_release_interrupted_by_a_crash_can_be_retried_on_another_node(
 ) -> None:
     ident, other, until = release_and_kill(gateways, server, "DATA")
     done = release_when_the_claim_has_ended(other, ident, until)
-    assert (done["claims"], done["deliveries"]) == (2, 1)
+    assert (done.claims, done.deliveries) == (2, 1)
     assert len(server.taken) == 1, "nobody had taken it from the dead one"
     assert len(server.sessions) == 2, "nobody had taken it from the dead one"
     gateways.nodes[1].start()
@@ -223,7 +224,7 @@ def test_crash_between_delivery_and_commit_causes_at_most_one_duplicate(
     """The only way to a second delivery: see the quarantine's DESIGN.md."""
     ident, other, until = release_and_kill(gateways, server, ".")
     done = release_when_the_claim_has_ended(other, ident, until)
-    assert (done["claims"], done["deliveries"]) == (2, 1), "what the dead one did nobody can know"
+    assert (done.claims, done.deliveries) == (2, 1), "what the dead one did nobody can know"
     assert len(server.taken) == 2
     for node in (gateways.nodes[0], other):
         with pytest.raises(Rejected) as caught:

@@ -82,7 +82,7 @@ def test_release_command_delivers_malware_only_on_request(host: Host, options: l
     clean = host.hold(b"Subject: Lunch\r\n\r\nBody\r\n")
     refused = run(host.path, "quarantine", "release", infected, "1", "--json", *options)
     assert json.loads(refused.stdout)["error"]["code"] == "quarantine-malware"
-    recipient = raftcluster.Client(host.path).quarantine.show(infected)["recipients"][0]
-    assert (recipient["state"], recipient["claims"]) == ("held", 0)
+    recipient = raftcluster.Client(host.path).quarantine.show(infected).recipients[0]
+    assert (recipient.state, recipient.claims) == ("held", 0)
     assert "handed to Postfix" in run(host.path, "quarantine", "release", infected, "1", "--malware", *options).stdout
     assert "malware" not in run(host.path, "quarantine", "release", clean, "1").stderr

@@ -130,4 +130,4 @@ def test_node_that_stores_messages_refuses_every_capture(host, tmp_path):
         host.node.quarantine.attach(b"k" * 32, lambda reference: io.BytesIO(MESSAGE), lambda *_: "250 taken")
         own = quarantine.new_id()
         quarantine.capture(envelope, reference=own, id=own, **about)
-        assert quarantine.release(own, 1)["state"] == "delivered"
+        assert quarantine.release(own, 1).state == "delivered"

@@ -19,7 +19,7 @@ from raftcluster import Rejected, greylist_report, postgrey_lines, postgreyrepor
 from raftcluster.mail.greylist.machine.rules import network_of
 from raftcluster.mail.maillog import waits as report_waits
 from raftcluster.mail.maillog.entry import DROPPED, LOG, NOT_VERIFIED, PASSED, REJECTED, VERIFIED, MailLogEntry
-from raftcluster.mail.maillog.merge import Batch, Logged, Notice, to_batch
+from raftcluster.mail.maillog.merge import Batch, Logged, Notice
 from raftcluster.mail.maillog.waits import OpenWaits
 from raftcluster.mail.report import figures
 from raftcluster.mail.report.rows import OUTCOMES
@@ -305,21 +305,15 @@ def test_report_and_greylist_compute_the_same_client_network(form: str, octet: s
     assert row["origin"] == expected
 
 
-def test_unknown_fields_in_a_batch_are_ignored() -> None:
-    batch = Batch([at(0, "new"), at(300, "waited")], [])
-    plain = batch.to_value()
-    plain["entries"][0][1]["score"] = 7
-    assert to_batch(plain) == batch
+def with_fields(entries: list[Logged], **fields: Any) -> list[Logged]:
+    return [each._replace(entry=each.entry._replace(**fields)) for each in entries]
 
 
 @pytest.mark.parametrize("field", ["client_name", "seconds_left", "delayed_seconds", "helo", "instance"])
 def test_report_accepts_records_with_null_fields(field: str) -> None:
     """Database rows have None for NULL."""
-    plain = Batch([at(0, "new"), at(60, "early"), at(300, "waited"), at(400, "new", sender="b@example.net")], [])
-    records = plain.to_value()
-    for _, record in records["entries"]:
-        record[field] = None
-    assert report(*to_batch(records).entries)["total"]["mails"] == report(*plain.entries)["total"]["mails"] == 2
+    entries = [at(0, "new"), at(60, "early"), at(300, "waited"), at(400, "new", sender="b@example.net")]
+    assert report(*with_fields(entries, **{field: None}))["total"]["mails"] == report(*entries)["total"]["mails"] == 2
 
 
 @pytest.mark.parametrize("field", ["seconds_left", "delayed_seconds"])
@@ -329,21 +323,16 @@ def test_invalid_duration_is_treated_as_unknown(field: str, value: object) -> No
 
     def total(seconds: object) -> Any:
         entries = [at(0, "new"), at(60, "early", client="198.51.100.9"), at(300, "waited")]
-        records = Batch(entries, []).to_value()
-        for _, record in records["entries"]:
-            record[field] = seconds
-        return report(*to_batch(records).entries)["total"]
+        return report(*with_fields(entries, **{field: seconds}))["total"]
 
     assert total(value) == total(0)
 
 
 def test_missing_client_name_is_reported_as_null() -> None:
-    records = Batch([at(0, "new"), at(300, "waited")], []).to_value()
-    for _, record in records["entries"]:
-        record["client_name"] = None
-    result = report(*to_batch(records).entries)
+    entries = with_fields([at(0, "new"), at(300, "waited")], client_name=None)
+    result = report(*entries)
     assert '"client_name": null' in json.dumps(result)
-    assert records["entries"][0][1]["client"] in report_html(result)
+    assert entries[0].entry.client in report_html(result)
 
 
 class NotAvailable:
@@ -358,10 +347,8 @@ class NotAvailable:
 )
 def test_non_string_helo_is_treated_as_missing(helo: object) -> None:
     def mails(value: object) -> int:
-        records = Batch([at(0, "new"), at(2, "new", client="2001:db8::1")], []).to_value()
-        for _, record in records["entries"]:
-            record.update(helo=value, sender="", client_name="unknown")
-        return report(*to_batch(records).entries)["total"]["mails"]
+        entries = [at(0, "new"), at(2, "new", client="2001:db8::1")]
+        return report(*with_fields(entries, helo=value, sender="", client_name="unknown"))["total"]["mails"]
 
     assert mails("mx.example.net") == 1
     assert mails(helo) == mails("") == 2

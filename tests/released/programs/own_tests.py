@@ -15,9 +15,15 @@ from tests.support.checkout import ROOT
 
 _TESTS = ("tests/examples", "tests/e2e/test_web_service.py")
 _PROGRAMS = ("README.md", "docs", "examples", "tests/support/python_pages.py")
+_FIELDS_IN_THE_DIGEST = """
+    address captured from_header id malware messages next number recipients revision sender state subject value
+"""
 
 _UPGRADE_STEPS: list[tuple[str, str, str]] = [
     ("tests/examples/test_examples.py", ", lab=True", ""),
+    ("tests/examples/test_watchdog.py", 'Rejected, match="no method"', 'Exception, match="may not call"'),
+    ("examples/digest/digest.py", "FoundMessageDict", "FoundMessage"),
+    *(("examples/digest/digest.py", f'["{field}"]', f".{field}") for field in _FIELDS_IN_THE_DIGEST.split()),
     (
         "docs/python/your-own-class.md",
         "outcomes = batch.call()",

@@ -10,7 +10,7 @@ import errno
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice
@@ -32,7 +32,7 @@ from raftcluster.mail.greylist.lists.patterns import to_new_pattern
 from raftcluster.mail.greylist.lists.rules import normal_pattern
 from raftcluster.mail.greylist.machine.clients import ClientRecord
 from raftcluster.mail.greylist.machine.record import HEAD
-from raftcluster.mail.greylist.machine.settings import NAMES, Settings, access_line_waits_of, waits_of
+from raftcluster.mail.greylist.machine.settings import Settings, access_line_waits_of, waits_of
 from raftcluster.mail.greylist.records.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
@@ -217,12 +217,7 @@ class _Move:
         self._found = found
         self._dry_run = dry_run
         self._origin = origin
-        present = greylist.settings()
-        self.settings: Settings = (
-            Settings.of({name: value for name, value in present.items() if name in NAMES})
-            if isinstance(present, Mapping)
-            else present
-        )
+        self.settings: Settings = greylist.settings()
         """The cluster's settings, including the migration's changes so far. In a dry run, those are only simulated."""
 
     def take_settings(self) -> None:

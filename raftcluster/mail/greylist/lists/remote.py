@@ -4,18 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final, cast
 
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.preparation import Preparation
 from raftcluster.internal.private import internals
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.lists import file_import
 from raftcluster.mail.greylist.lists.api import GreylistLists, ListUploads
-from raftcluster.mail.results import (
-    ListChangeDict,
-    ListFileDict,
-    ListPageDict,
-    ListTestDict,
-)
 
 CALLS: Final = CallTable()
 
@@ -38,19 +32,16 @@ class RemoteLists(ApiPart):
     add, aadd = CALLS.call("greylist.lists.add", GreylistLists.add, right="change")
     add_all, aadd_all = CALLS.call("greylist.lists.add_all", GreylistLists.add_all, right="change")
     remove, aremove = CALLS.call("greylist.lists.remove", GreylistLists.remove, right="change")
-    show, ashow = CALLS.call("greylist.lists.show", GreylistLists.show, returns=Returns[ListPageDict], right="change")
-    test, atest = CALLS.call("greylist.lists.test", GreylistLists.test, returns=Returns[ListTestDict], right="change")
+    show, ashow = CALLS.call("greylist.lists.show", GreylistLists.show, right="change")
+    test, atest = CALLS.call("greylist.lists.test", GreylistLists.test, right="change")
     changes, achanges = CALLS.call(
         "greylist.lists.changes",
         GreylistLists.changes,
         is_brief=True,
-        returns=Returns[list[ListChangeDict]],
         right="change",
     )
     revision, arevision = CALLS.call("greylist.lists.revision", GreylistLists.revision, right="change")
-    files, afiles = CALLS.call(
-        "greylist.lists.files", GreylistLists.files, returns=Returns[list[ListFileDict]], right="change"
-    )
+    files, afiles = CALLS.call("greylist.lists.files", GreylistLists.files, right="change")
     load = file_import.load
     aload = twin(file_import.load)
     drop = file_import.drop

@@ -19,6 +19,7 @@ from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_brackets, without_srs
+from raftcluster.mail.greylist.interface import CorrespondentsInterface, Outgoing
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import (
@@ -32,7 +33,6 @@ from raftcluster.mail.greylist.machine.rules import (
 )
 from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 from raftcluster.mail.greylist.settings.known import KnownSettings
-from raftcluster.mail.greylist.signatures import Outgoing
 
 log = get_queued_logger("raftcluster.greylist")
 _failures = QuietLog(log)
@@ -46,7 +46,7 @@ _LATEST: Final = 2**62
 
 
 @plain_arguments("submit")
-class Correspondents:
+class Correspondents(CorrespondentsInterface):
     """The addresses that local users write to, learned from outgoing mail. Their replies pass without a wait.
 
     A correspondent expires one `life` after the last mail to it. All methods may be called from any thread.
@@ -58,20 +58,6 @@ class Correspondents:
 
     @draws_one_id
     def add(self, mails: Outgoing) -> int:
-        """Store the recipients of outgoing mails as correspondents of their senders, on all nodes.
-
-        Bounces and invalid addresses are skipped. So is mail within one domain, because spam often forges such replies.
-
-        Args:
-            mails: The envelope of each mail, as a pair of sender and recipient.
-
-        Returns:
-            The number of correspondents that were stored or renewed.
-
-        Raises:
-            Rejected: The setting `correspondents` is off, or `mails` is not a list of such pairs.
-            Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. It is safe to retry.
-        """
         settings = self._settings.read("local").settings
         if not settings.correspondents:
             remedy = "raftcluster greylist settings correspondents=on"

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterator
 from typing import Any, Final, cast
 
-from raftcluster.calls.call_table import ApiPart, CallTable, Returns
+from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.private import internals
@@ -14,11 +14,6 @@ from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.records.api import RecordRows, Records
 from raftcluster.mail.greylist.records.record_file import Format, exported, loaded
-from raftcluster.mail.results import (
-    ForgottenDict,
-    RecordPageDict,
-    RecordsActDict,
-)
 
 CALLS: Final = CallTable()
 
@@ -44,7 +39,6 @@ class RemoteRecordRows(ApiPart):
         "greylist.records.acts",
         RecordRows.acts,
         is_brief=True,
-        returns=Returns[list[RecordsActDict]],
         part=_rows,
         right="change",
     )[0]
@@ -61,14 +55,11 @@ class RemoteRecordRows(ApiPart):
 class RemoteRecords(ApiPart):
     """Proxy for `Greylist.records` in another process. Files are read and written by the calling process."""
 
-    show, ashow = CALLS.call("greylist.records.show", Records.show, returns=Returns[RecordPageDict], right="change")
-    forget, aforget = CALLS.call(
-        "greylist.records.forget", Records.forget, returns=Returns[ForgottenDict], right="change"
-    )
+    show, ashow = CALLS.call("greylist.records.show", Records.show, right="change")
+    forget, aforget = CALLS.call("greylist.records.forget", Records.forget, right="change")
     forgetting, aforgetting = CALLS.stream(
         "greylist.records.forgetting",
         Records.forgetting,
-        yields=Returns[dict[str, Value]],
         workers=False,
         right="change",
     )

@@ -96,8 +96,8 @@ class MxPair:
         """Release these messages to all their recipients at one host, and discard them."""
         quarantine = self.quarantine(number)
         for ident in ids:
-            for recipient in quarantine.show(ident, consistency="linearizable")["recipients"]:
-                quarantine.release(ident, recipient["number"])
+            for recipient in quarantine.show(ident, consistency="linearizable").recipients:
+                quarantine.release(ident, recipient.number)
             quarantine.discard(ident)
         self.wait_for_queues()
 

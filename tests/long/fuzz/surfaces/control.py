@@ -11,6 +11,7 @@ from typing import Any, cast
 from raftcluster.calls import protocol
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.records import plain
 from raftcluster.server.client_connection import ClientConnection
 from raftcluster.server.control_server import ControlServer
 from tests.long.fuzz.source import Source
@@ -71,7 +72,7 @@ def _answer(body: bytes) -> tuple[int, Any]:
             result = control._run(asked.method, work)
             if asyncio.iscoroutine(result):  # The server awaits such a call in its event loop.
                 result = control._run(asked.method, partial(asyncio.run, result))
-            return protocol.VALUE, protocol.plain(result)
+            return protocol.VALUE, plain(result)
         results: list[tuple[Any, RaftclusterError | None]] = []
         control._run(asked.method, lambda: work()(lambda *result: results.append(result)))
         value, failure = results[0]

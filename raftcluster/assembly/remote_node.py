@@ -1,0 +1,589 @@
+"""The node's API in another process. `Worker` and `Client` are this class with different connections.
+
+The parts are imported on first use, because a command such as `raftcluster health` spends most of its time on imports.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Literal, Self, TypeVar
+from uuid import UUID
+
+from raftcluster.calls.node_client import NodeClient
+from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteIteration
+from raftcluster.codec import Value
+from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
+from raftcluster.internal import limits
+from raftcluster.internal.arguments import invalid
+from raftcluster.internal.closing import Closing
+from raftcluster.internal.host import BatchCompletion, Completion, Consistency
+from raftcluster.internal.lazy_property import lazy_property
+from raftcluster.internal.plain_arguments import refuse_timedelta
+from raftcluster.internal.private import internals
+from raftcluster.internal.records import decoder
+from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.retries.request_ids import chosen_id
+from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
+from raftcluster.internal.waiting.leaders import LeaderCallback, LeaderThread
+from raftcluster.machine import ReadTables
+from raftcluster.server import node_calls
+from raftcluster.server.socket_clients import ControlClient, LastingClient
+
+if TYPE_CHECKING:
+    from raftcluster.config.worker import WorkerConfig
+    from raftcluster.leases.remote import RemoteLeases
+    from raftcluster.lifecycle.backup.file import Summary
+    from raftcluster.lifecycle.backup.remote import RemoteBackups
+    from raftcluster.mail.files.remote import RemoteFiles
+    from raftcluster.mail.greylist.worker import WorkerGreylist
+    from raftcluster.mail.maillog.merge import Batch
+    from raftcluster.mail.maillog.remote import RemoteMailLog
+    from raftcluster.mail.quarantine.remote import RemoteQuarantine
+    from raftcluster.membership.remote import RemoteCerts, RemoteMembers, RemoteTokens
+    from raftcluster.node.remote import RemoteTeardown
+    from raftcluster.notifications.remote import RemoteNotifications
+    from raftcluster.server.api import RemoteLeaders, RemoteObjects, RemoteProposer, RemoteQueries
+    from raftcluster.server.web.remote import RemoteWeb
+    from raftcluster.verification.report import VerificationReport
+
+T = TypeVar("T")
+
+
+class RemoteNode(node_calls.NodeCalls, Closing):
+    """A node in another process on this host. Its calls have the signatures, results and errors of `Node`."""
+
+    _client: LastingClient | ControlClient
+
+    def __init__(self, client: LastingClient | ControlClient, on_unavailable: Literal["pass", "defer"] | None) -> None:
+        if on_unavailable not in (None, "pass", "defer"):
+            raise invalid("on_unavailable", on_unavailable, 'give "pass" or "defer"')
+        super().__init__(client)
+        client.know(node_calls.CALLS)
+        self._on_unavailable = on_unavailable
+        self._callbacks = Followers()
+
+    def _on_fork(self, was_connected: bool) -> None:
+        """Reset the state in a forked child, which has none of the parent's threads."""
+        self._callbacks = Followers()
+        if was_connected and "lease" in vars(self):
+            self.lease._on_fork(self)  # noqa: SLF001
+        if was_connected and "config" in vars(self):
+            internals(self.config).on_fork()
+
+    def __copy__(self) -> Self:
+        """Return a shallow copy that shares this handle's state. By default, `copy` would use `__reduce__`."""
+        shallow = object.__new__(type(self))
+        vars(shallow).update(vars(self))
+        return shallow
+
+    # ---- The parts
+
+    @lazy_property
+    def config(self) -> WorkerConfig:
+        """The cluster's configuration. See `Config`."""
+        from raftcluster.config.remote import CALLS
+        from raftcluster.config.worker import WorkerConfig
+
+        self._client.know(CALLS)
+        return WorkerConfig(self._client)
+
+    @lazy_property
+    def lease(self) -> RemoteLeases:
+        """The leases, which this process holds and renews itself. See `Leases`."""
+        from raftcluster.leases.remote import CALLS, RemoteLeases
+
+        self._client.know(CALLS)
+        return RemoteLeases(self._client, self)
+
+    @lazy_property
+    def notifications(self) -> RemoteNotifications:
+        """See `Notifications`."""
+        from raftcluster.notifications.remote import CALLS, RemoteNotifications
+
+        self._client.know(CALLS)
+        return RemoteNotifications(self._client)
+
+    @lazy_property
+    def leaders(self) -> RemoteLeaders:
+        """See `node.leaders`."""
+        from raftcluster.server.api import CALLS, RemoteLeaders
+
+        self._client.know(CALLS)
+        return RemoteLeaders(self._client)
+
+    @lazy_property
+    def members(self) -> RemoteMembers:
+        """See `node.members`."""
+        from raftcluster.membership.remote import CALLS, RemoteMembers
+
+        self._client.know(CALLS)
+        return RemoteMembers(self._client)
+
+    @lazy_property
+    def tokens(self) -> RemoteTokens:
+        """See `node.tokens`."""
+        from raftcluster.membership.remote import CALLS, RemoteTokens
+
+        self._client.know(CALLS)
+        return RemoteTokens(self._client)
+
+    @lazy_property
+    def certs(self) -> RemoteCerts:
+        """See `node.certs`."""
+        from raftcluster.membership.remote import CALLS, RemoteCerts
+
+        self._client.know(CALLS)
+        return RemoteCerts(self._client)
+
+    @lazy_property
+    def backups(self) -> RemoteBackups:
+        """See `node.backups`."""
+        from raftcluster.lifecycle.backup.remote import CALLS, RemoteBackups
+
+        self._client.know(CALLS)
+        return RemoteBackups(self._client)
+
+    @lazy_property
+    def teardown(self) -> RemoteTeardown:
+        """See `node.teardown`."""
+        from raftcluster.node.remote import CALLS, RemoteTeardown
+
+        self._client.know(CALLS)
+        return RemoteTeardown(self._client)
+
+    @lazy_property
+    def greylist(self) -> WorkerGreylist:
+        """See `Greylist`."""
+        from raftcluster.mail.greylist.remote import CALLS
+        from raftcluster.mail.greylist.worker import WorkerGreylist
+
+        self._client.know(CALLS)
+        return WorkerGreylist(self._client, self._on_unavailable)
+
+    @lazy_property
+    def quarantine(self) -> RemoteQuarantine:
+        """See `Quarantine`."""
+        from raftcluster.mail.quarantine.remote import CALLS, RemoteQuarantine
+
+        self._client.know(CALLS)
+        return RemoteQuarantine(self._client)
+
+    @lazy_property
+    def maillog(self) -> RemoteMailLog:
+        """See `node.maillog`."""
+        from raftcluster.mail.maillog.remote import CALLS, RemoteMailLog
+
+        self._client.know(CALLS)
+        return RemoteMailLog(self._client)
+
+    @lazy_property
+    def files(self) -> RemoteFiles:
+        """See `node.files`."""
+        from raftcluster.mail.files.remote import CALLS, RemoteFiles
+
+        self._client.know(CALLS)
+        return RemoteFiles(self._client)
+
+    @lazy_property
+    def _objects(self) -> RemoteObjects:
+        """What the handles of replicated objects use."""
+        from raftcluster.server.api import CALLS, RemoteObjects
+
+        self._client.know(CALLS)
+        return RemoteObjects(self._client.lasting)
+
+    @lazy_property
+    def _proposer(self) -> RemoteProposer:
+        """The sender of commands."""
+        from raftcluster.server.api import CALLS, RemoteProposer
+
+        self._client.know(CALLS)
+        return RemoteProposer(self._client.lasting)
+
+    @lazy_property
+    def _queries(self) -> RemoteQueries:
+        """The runner of queries."""
+        from raftcluster.server.api import CALLS, RemoteQueries
+
+        self._client.know(CALLS)
+        return RemoteQueries(self._client.lasting)
+
+    @lazy_property
+    def _web(self) -> RemoteWeb:
+        """The calls for the web server's tokens."""
+        from raftcluster.server.web.remote import CALLS, RemoteWeb
+
+        self._client.know(CALLS)
+        return RemoteWeb(self._client)
+
+    # ---- The node's identity
+
+    @property
+    def id(self) -> str:
+        """The node's id."""
+        return str(self.about()["id"])
+
+    @property
+    def name(self) -> str:
+        """The node's name."""
+        return str(self.about()["name"])
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of the node's cluster."""
+        return self.status()["cluster_id"]
+
+    @property
+    def has_mail(self) -> bool:
+        """False if the cluster was created without mail."""
+        return self.status().get("mail", True)
+
+    def about(self) -> dict[str, Value]:
+        """Return the node's `id` and `name`, and the facts that its extensions provide to workers.
+
+        Raises:
+            NotRunning: The node did not answer in time.
+        """
+        lasting = self._client.lasting
+        return lasting.connection().wait_about(lasting.patience())
+
+    # ---- Commands and reads of the application's state machines
+
+    def schemas(self) -> dict[str, int]:
+        """Return the schema of each state machine, as `Node.schemas` does."""
+        return self.status()["schemas"]
+
+    def propose(
+        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
+    ) -> Value:
+        """Replicate a command to one of the application's own state machines, as `Node.propose` does.
+
+        The command takes effect only once, even if it has to be retried after a lost connection.
+
+        Args:
+            machine: The name of the state machine.
+            command: The command, made of plain values.
+            id: The request id, which is a UUID or 16 bytes. By default, a new one is generated.
+            deadline: How long to wait for the result, in seconds.
+
+        Returns:
+            The result of the machine's `apply`.
+
+        Raises:
+            Rejected: The machine rejected the command, or does not accept commands from workers.
+            Unavailable: The command was not applied.
+            OutcomeUnknown: The command may or may not have been applied.
+        """
+        return self._proposer.propose(machine, command, id=chosen_id(id), deadline=deadline)
+
+    async def apropose(
+        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
+    ) -> Value:
+        """The asyncio version of `propose`."""
+        return await self._proposer.apropose(machine, command, id=chosen_id(id), deadline=deadline)
+
+    def submit(
+        self,
+        machine: str,
+        command: Value,
+        callback: Completion,
+        *,
+        id: bytes | UUID | None = None,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> None:
+        """Send a command like `propose`, without waiting for the result.
+
+        `callback(value, error)` receives the result or the error. It runs on the connection's thread, so it must not
+        block.
+        """
+        self._proposer.submit(machine, command, callback, id=chosen_id(id), deadline=deadline)
+
+    def submit_many(
+        self,
+        machine: str,
+        commands: Sequence[Value],
+        callback: BatchCompletion,
+        *,
+        ids: Sequence[bytes | UUID | None] | None = None,
+        deadline: float = limits.CALL_SECONDS,
+    ) -> None:
+        """Send several commands like `submit`, with a single callback, as `Node.submit_many` does."""
+        self._proposer.submit_many(machine, commands, callback, ids, deadline)
+
+    def query(
+        self,
+        machine: str,
+        read: Callable[[ReadTables, int], T],
+        *,
+        consistency: Consistency = "linearizable",
+        deadline: float = limits.CALL_SECONDS,
+    ) -> T:
+        """Read the tables of one of the application's own state machines, as `Node.query` does.
+
+        Args:
+            machine: The name of the state machine.
+            read: A function of the tables and the cluster time in milliseconds. It runs in this process, and is re-run
+                for each row or scan that it needs, so it must do nothing but read.
+            consistency: As for `Node.query`.
+            deadline: The timeout for all of the reads together, in seconds.
+
+        Returns:
+            The result of `read`.
+
+        Raises:
+            Rejected: There is no such machine or table, or the machine is built in and has its own methods.
+        """
+        return self._queries.query(machine, read, consistency, deadline)
+
+    async def aquery(
+        self,
+        machine: str,
+        read: Callable[[ReadTables, int], T],
+        *,
+        consistency: Consistency = "linearizable",
+        deadline: float = limits.CALL_SECONDS,
+    ) -> T:
+        """The asyncio version of `query`. `read` runs in the event loop."""
+        return await self._queries.aquery(machine, read, consistency, deadline)
+
+    def on_leader(self, callback: Callable[[str | None], object]) -> LeaderCallback:
+        """Call `callback` whenever the leader changes, as `Node.on_leader` does.
+
+        While the node is down, the callback is told that there is no leader. The calls continue after the node
+        restarts.
+        """
+        from raftcluster.server.api import RemoteLeaders
+
+        lasting = self._client.lasting
+        lasting.connection()  # If the handle is closed, fail here rather than on the callback's thread.
+        return LeaderCallback(self._callbacks.add(LeaderThread(RemoteLeaders(lasting).watch, callback)))
+
+    # ---- Calls that do part of their work in this process
+
+    def verify(
+        self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None
+    ) -> VerificationReport:
+        """Compare the tables of all members, as `Node.verify` does."""
+        from raftcluster.verification.report import VerificationReport
+
+        refuse_timedelta("deadline", deadline)
+        fields = None
+        for step in self.stream("verify", deadline=deadline):
+            if "progress" in step:
+                progress(step["progress"])
+            else:
+                fields = step["report"]
+        if fields is None:
+            raise FrameError("the node's answer has no report", subject=self.path)
+        kind = VerificationReport
+        if "held_mail" in fields:
+            from raftcluster.mail.quarantine.copies.verification import ReportWithMail
+
+            kind = ReportWithMail
+        # A running node has the code of all its state machines, so `uninspected` keeps its default.
+        report: VerificationReport = decoder(kind)({name: fields[name] for name in fields.keys() - {"uninspected"}})
+        return report
+
+    averify = twin(verify)
+
+    def backup(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        consistency: Consistency = "linearizable",
+        deadline: float = limits.BACKUP_SECONDS,
+        with_mail: bool = True,
+        progress: Callable[[str], None] = lambda text: None,
+    ) -> Summary:
+        """Write a backup, as `Node.backup` does. The file is written by this process, not by the node."""
+        from raftcluster.lifecycle.backup.file import save_and_verify
+
+        refuse_timedelta("consistency", consistency)
+        refuse_timedelta("deadline", deadline)
+        # A node of 1.0 knows only `local` and `with_mail`.
+        arguments: dict[str, Value] = {"local": consistency == "local", "with_mail": with_mail}
+        if consistency not in ("local", "linearizable"):
+            arguments["consistency"] = consistency
+        if deadline != limits.BACKUP_SECONDS:
+            arguments["deadline"] = deadline
+        try:
+            return save_and_verify(path, self.stream("backup", **arguments), progress)
+        except OutcomeUnknown as error:
+            raise Unavailable(
+                "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"
+            ) from error
+
+    abackup = twin(backup)
+
+    def logs(self, since: float | None = None, *, follow: bool = False) -> Iteration[Batch]:
+        """Return the mail logs of all members, merged by time, as `Node.logs` does."""
+        from raftcluster.mail.maillog.remote_reading import LogCursor
+
+        return RemoteIteration(LogCursor(self._client, since, follow))
+
+    def alogs(self, since: float | None = None, *, follow: bool = False) -> AsyncIteration[Batch]:
+        """Return the batches of `logs`, for `async for`."""
+        from raftcluster.mail.maillog.remote_reading import LogCursor
+
+        return AsyncRemoteIteration(LogCursor(self._client, since, follow))
+
+    def _own_logs(self, since: float | None, *, follow: bool) -> Iteration[Batch]:
+        """Return batches like `logs`, but only from this node's own mail log."""
+        from raftcluster.mail.maillog.remote_reading import LogCursor
+
+        return RemoteIteration(LogCursor(self._client, since, follow, own_only=True))
+
+    # ---- Calls that only other processes make
+
+    def bury(self, tombstone: bytes) -> str:
+        """Tear the node down, given a tombstone that proves that its cluster was destroyed. Return the event's id."""
+        return str(self.call("bury", tombstone=tombstone))
+
+    def web_token(
+        self, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
+    ) -> dict[str, Value]:
+        """Issue a token for this node's web server. By default, it grants access to the status page and the metrics.
+
+        Args:
+            metrics: Issue a token that grants access only to `/metrics`.
+            desk: Issue a token that grants access only to the help desk, on every member. The given name is recorded as
+                the author of the holder's changes.
+            lifetime: How long the token is valid, in seconds. Defaults to 12 hours, or no expiry for a metrics token.
+            author: Who issued a help desk token, for the audit trail.
+
+        Returns:
+            The secret `token`, and when it `expires`, in seconds since the epoch or None for never. A help desk token
+            also has an `id`.
+
+        Raises:
+            Rejected: An argument is invalid, or `desk` is given in a cluster without mail.
+            Unavailable, OutcomeUnknown: The cluster did not confirm that it has stored a help desk token.
+        """
+        return self._web.issue(metrics=metrics, desk=desk, lifetime=lifetime, author=author)
+
+    def revoke_web_tokens(self, *, author: str = "") -> dict[str, Value]:
+        """Revoke all tokens for this node's web server. This also withdraws the help desk links on all members.
+
+        Args:
+            author: Who withdrew the links, for the audit trail.
+
+        Returns:
+            The number of withdrawn `links`.
+
+        Raises:
+            Incomplete: There is no quorum. This node refuses all tokens and links, but the other members accept the
+                links until the call is repeated with a quorum.
+        """
+        return self._web.revoke(author=author)
+
+    def desk_links(self) -> list[dict[str, Value]]:
+        """Return the valid help desk links, oldest first and without their secrets.
+
+        Each link has its `id`, the holder's `name`, its `author`, and the times `issued` (in milliseconds since the
+        epoch) and `expires` (in seconds since the epoch).
+        """
+        return self._web.links()
+
+    def withdraw_desk_link(self, link: str, *, reason: str = "", author: str = "") -> dict[str, Value]:
+        """Withdraw one help desk link on all members.
+
+        Args:
+            link: The id of the link.
+            reason, author: Recorded in the audit trail.
+
+        Returns:
+            The link, as `desk_links` listed it.
+
+        Raises:
+            Rejected: No valid link has this id.
+            Unavailable: There is no quorum.
+        """
+        return self._web.withdraw(link=link, reason=reason, author=author)
+
+    # ---- The connection
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.path!r}>"
+
+    @property
+    def path(self) -> str:
+        """The path that was given to the constructor."""
+        return self._client.path
+
+    @path.setter
+    def path(self, path: str) -> None:
+        self._client.path = self._client.lasting.path = path
+
+    @property
+    def timeout(self) -> float | None:
+        """The timeout that was given to the constructor."""
+        return self._client.timeout
+
+    @timeout.setter
+    def timeout(self, timeout: float | None) -> None:
+        self._client.timeout = timeout
+
+    def call(self, method: str, **arguments: Value) -> Value:
+        """Make a call by name, such as one that an extension declares, and return its result.
+
+        Args:
+            method: The name of the call.
+            **arguments: The call's arguments, as plain values.
+
+        Raises:
+            NotRunning: No node answers at the socket.
+            MissingPrivilege: This user is not allowed to open the socket, or to make the call.
+            OutcomeUnknown: The node may have executed the call, but the answer did not arrive in time, or the
+                connection was lost and the call cannot be retried.
+            RaftclusterError: The call raised this error in the node.
+        """
+        return self._client.request(method, arguments, None)
+
+    async def acall(self, method: str, **arguments: Value) -> Value:
+        """The asyncio version of `call`."""
+        return await self._client.arequest(method, arguments, None)
+
+    def stream(self, method: str, **arguments: Value) -> Iteration[Value]:
+        """Make a call that an extension declares with `is_stream`, and return an iterator over its items.
+
+        The iteration lasts until the node ends the stream or you close the iterator. It raises the errors of `call`.
+        """
+        return self._client.stream(method, **arguments)
+
+    def astream(self, method: str, **arguments: Value) -> AsyncIteration[Value]:
+        """The asyncio version of `stream`, for `async for`."""
+        return self._client.astream(method, **arguments)
+
+    @property
+    def _internals(self) -> NodeClient:
+        return self._client
+
+    @property
+    def closed(self) -> bool:
+        """True after `close`."""
+        return self._client.lasting.is_closed
+
+    def close(self) -> None:
+        """Disconnect from the node, which keeps running. Leases expire, and callbacks end. Further calls fail.
+
+        If the node is responding, any undelivered mail log entries and counts are sent to it first. Calling it again
+        does nothing.
+
+        Raises:
+            Rejected: The call was made where waiting is not allowed: in a callback of `submit`, or inside a command or
+                a read.
+        """
+        lasting = self._client.lasting
+        lasting.check_may_wait()
+        self._callbacks.close()
+        if "lease" in vars(self):
+            internals(self.lease).close()
+        if "_objects" in vars(self):
+            self._objects.close()
+        lasting.close()
+        if "config" in vars(self):
+            self.config.close()
+        process_queue().flush()
+
+    aclose = twin(close)

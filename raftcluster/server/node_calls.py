@@ -1,0 +1,88 @@
+"""The calls of the methods that a node has itself, and not in one of its parts.
+
+Every `Client` imports this module, even for `raftcluster health`, so it must stay quick to import.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from raftcluster.calls.call import SocketCall
+from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.items import Items
+from raftcluster.codec import Value
+from raftcluster.internal import limits
+from raftcluster.internal.host import Consistency
+from raftcluster.internal.private import internals
+from raftcluster.node.api import CoreNodeApi
+from raftcluster.status import NodeStatus
+
+if TYPE_CHECKING:
+    from raftcluster.node.node import CoreNode
+
+CALLS: Final = CallTable(workers=False)
+
+
+class StatusWatch:
+    """An endless iterator that yields the result of `status()` at intervals of `every` seconds (at least 0.1)."""
+
+    def __init__(self, status: Callable[[], Value], every: float) -> None:
+        self._status = status
+        self._every = max(0.1, every)
+        self._pause = 0.0
+        self._closed = threading.Event()
+
+    def __iter__(self) -> StatusWatch:
+        return self
+
+    def __next__(self) -> Value:
+        if self._closed.wait(self._pause):
+            raise StopIteration
+        self._pause = self._every
+        return self._status()
+
+    def close(self) -> None:
+        """End the stream. Idempotent, and may be called from any thread, even while the stream is waiting."""
+        self._closed.set()
+
+
+def watch_status(self: CoreNode, every: float = 1.0) -> Iterator[NodeStatus]:
+    """Yield the node's status every `every` seconds, until the iterator is closed."""
+    return StatusWatch(self.status, every)
+
+
+def _backup(
+    node: CoreNode,
+    *,
+    local: bool = False,
+    with_mail: bool = True,
+    consistency: Consistency = "linearizable",
+    deadline: float = limits.BACKUP_SECONDS,
+) -> Items:
+    wanted = "local" if local else consistency
+    return Items(internals(node).backup_content(consistency=wanted, deadline=deadline, with_mail=with_mail))
+
+
+def _verify(node: CoreNode, *, deadline: float) -> Items:
+    steps = internals(node).verification_steps(deadline)
+    return Items(steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()})
+
+
+CALLS.add(SocketCall("backup", run=_backup, workers=False, is_stream=True))
+CALLS.add(SocketCall("verify", run=_verify, workers=False, right="change", is_stream=True))
+CALLS.add(SocketCall("bury", api=CoreNodeApi._bury, part=internals, workers=False))  # noqa: SLF001
+
+
+class NodeCalls(ApiPart):
+    """The methods of `Node` that take one call each."""
+
+    status, astatus = CALLS.call("status", CoreNodeApi.status, workers=True, right="read")
+    watch_status, awatch_status = CALLS.stream("status.watch", watch_status, watch_status, right="read")
+    overview, aoverview = CALLS.call("overview", CoreNodeApi.overview)
+    wait_ready, await_ready = CALLS.call("wait_ready", CoreNodeApi.wait_ready, waits="seconds")
+    audit, aaudit = CALLS.call("audit", CoreNodeApi.audit, right="change")
+    events, aevents = CALLS.listed("events", CoreNodeApi.events)
+    transfer, atransfer = CALLS.call("transfer", CoreNodeApi.transfer, waits="deadline", right="change")
+    destroy, adestroy = CALLS.call("destroy", CoreNodeApi.destroy)

@@ -1,0 +1,147 @@
+"""How a `Worker` and a `Client` connect to their node, which is all that sets the two apart."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import NoReturn
+
+from raftcluster.calls.node_client import ANSWER_SECONDS, KnownCalls, WorkerBacklog
+from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.remote_stream import StreamClient
+from raftcluster.calls.socket_path import CONTROL, socket_at
+from raftcluster.errors import Unavailable
+from raftcluster.internal import limits
+from raftcluster.internal.system import forks
+from raftcluster.server.access import choose_socket
+
+
+class LastingClient(StreamClient):
+    """Makes all calls on one connection, which it renews when the node restarts. A `Worker` uses only this client."""
+
+    _handle = "worker"
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        timeout: float | None,
+        patience: float | None,
+        on_fork: Callable[[bool], None],
+    ) -> None:
+        """Set up the client. A forked child calls `on_fork` with whether its parent had a connection.
+
+        That reference keeps the worker alive while a program holds only one of its parts, such as `worker.lease`.
+        """
+        super().__init__(path, timeout)
+        self._patience = patience
+        self._after_fork = on_fork
+        # Only the first connection is used. Threads that race to make the first call may append unused ones.
+        self._connections: list[NodeConnection] = []
+        self.is_closed = False
+        forks.on_fork(self, LastingClient._on_fork)
+
+    @property
+    def lasting(self) -> LastingClient:
+        """This client itself."""
+        return self
+
+    def _on_fork(self) -> None:
+        was_connected = bool(self._connections)
+        self._connections = []
+        self._after_fork(was_connected)
+
+    def connection(self) -> NodeConnection:
+        """Return the worker's connection. Raises `Unavailable` after `close`."""
+        forks.notice()
+        if not self._connections:
+            self._connections.append(self._connect())
+            WorkerBacklog.of(self._connections[0]).attach(self._connections[0])
+        if self.is_closed:  # Checked second, so that `close` finds every connection that is handed out.
+            raise Unavailable(f"the {self._handle} was closed", subject=self.path)
+        return self._connections[0]
+
+    def _connect(self) -> NodeConnection:
+        return NodeConnection(self._socket_path, reconnects=True)
+
+    def release(self, connection: NodeConnection) -> None:
+        """Keep the connection for the next call."""
+
+    def patience(self, seconds: float | None = None) -> float:
+        """Return how long to wait for a node that is down.
+
+        The result is the worker's `patience` if that is set. Otherwise it is the call's timeout `seconds`, which
+        defaults to `CALL_SECONDS`.
+        """
+        if self._patience is not None:
+            return self._patience
+        return limits.CALL_SECONDS if seconds is None else seconds
+
+    def check_may_wait(self) -> None:
+        """Raise `Rejected` if the calling thread must not wait for the node."""
+        forks.notice()
+        for connection in self._connections:
+            connection.check_may_wait()
+
+    def close(self) -> None:
+        """Deliver the backlog if the node responds, and disconnect."""
+        self.is_closed = True
+        for connection in self._connections:
+            backlog = WorkerBacklog.of(connection)
+            if not connection.closed:
+                backlog.flush()
+            connection.close()
+            backlog.on_closed()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "a Worker cannot be pickled, because its sockets belong to one process: "
+            "pass worker.path, and create a Worker in the other process"
+        )
+
+
+class _LastingControlClient(LastingClient):
+    """The lasting connection of a `Client`."""
+
+    _handle = "client"
+
+    def _connect(self) -> NodeConnection:
+        path = socket_at(self._socket_path, CONTROL)
+        if not os.path.lexists(path) and not path.endswith(".sock"):  # The node has not created its directory yet.
+            path = os.path.join(path, CONTROL)
+        # The control socket accepts few connections, and a program's threads must not take those of its operator.
+        return NodeConnection(choose_socket(path), reconnects=True, is_pooled=False)
+
+
+class ControlClient(StreamClient):
+    """Makes each call on its own connection to the control socket, and never retries one."""
+
+    def __init__(self, path: str | os.PathLike[str], timeout: float, on_fork: Callable[[bool], None]) -> None:
+        super().__init__(path, timeout)
+        self._lasting = _LastingControlClient(path, None, None, on_fork)
+
+    def know(self, *tables: KnownCalls) -> None:
+        """Register the calls of `tables` with both clients."""
+        super().know(*tables)
+        self._lasting.know(*tables)
+
+    @property
+    def lasting(self) -> LastingClient:
+        """The client for leases, objects, checks and callbacks, which behave as they do in a worker."""
+        return self._lasting
+
+    def connection(self) -> NodeConnection:
+        """Return a new connection. Each call has its own, so that the call ends when the client exits."""
+        if self._lasting.is_closed:
+            raise Unavailable("the client was closed", subject=self.path)
+        return NodeConnection(choose_socket(socket_at(self._socket_path, CONTROL)), reconnects=False)
+
+    def release(self, connection: NodeConnection) -> None:
+        """Close the connection of a finished call."""
+        connection.drop()
+
+    def patience(self, seconds: float | None = None) -> float:
+        """Return how long a call waits for the node to be reachable, which is the call's entire timeout.
+
+        No shorter limit is needed, because connecting fails immediately if no node is running.
+        """
+        return ANSWER_SECONDS if seconds is None else seconds
