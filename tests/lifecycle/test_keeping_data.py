@@ -14,14 +14,15 @@ import raftcluster
 from raftcluster import AlreadyDelivered, Envelope, Node, UnknownMessage
 from raftcluster.errors import DataVersion, Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.private import internals
 from raftcluster.mail.quarantine import merging
 from raftcluster.mail.quarantine.copies import sweeper
 from raftcluster.mail.quarantine.machine import read_message
+from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.storage import disk
 from raftcluster.storage.directory import files_below
 from raftcluster.storage.unmerged import is_merging, unmerged_parts
-from raftcluster.transport.handshake import SAFE_DEFAULTS
 from tests.lifecycle.crash_points import MERGED, MOVE
 from tests.support.commands import run
 from tests.support.counter import Counter
@@ -177,6 +178,55 @@ def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smt
                 with pytest.raises(UnknownMessage if "discarded" in fate else AlreadyDelivered):
                     cluster.quarantine.release(ident, 1)
                 assert file_of(node, ident).exists() == ("discarded" not in fate)
+
+
+def test_hosts_of_a_dismantled_cluster_form_another(cluster, host, start, smtp, tmp_path):
+    join(cluster, host)
+    with start(host) as node:
+        eventually(lambda: cluster.members.get("mx2").role == "voter")
+        held = {hold(each, body): body for each in (cluster, node) for body in [message(each.name)]}
+        eventually(lambda: all(file_of(each, ident).exists() for ident in held for each in (cluster, node)))
+        cluster.destroy("mx1", every_node=True, keep_data=True)
+        eventually(lambda: cluster.closed and node.closed and not list(tmp_path.glob("*/leave.json")))
+    with start(tmp_path / "mx1") as alone:
+        join(alone, host)
+        with start(host):
+            eventually(lambda: not is_merging(host))
+            assert_released_once(alone, smtp, held)
+
+
+def test_all_tables_of_the_greylist_arrive_in_several_parts(cluster, host, start, monkeypatch):
+    def rows(node):
+        def read(tables, _):
+            return [[key for key, _ in tables.scan(table)] for table in ("records", "clients", "aliases")]
+
+        return node.query("greylist", read, consistency="linearizable")
+
+    with start(host) as node:
+        node.greylist.configure({"delay": 1})
+        mails = [TRIPLET | {"sender": f"a@{number}.example.net"} for number in range(40)]
+        eventually(lambda: {node.greylist.check(**mail).action for mail in mails} == {"pass"})
+        brought = rows(node)
+    assert all(brought)
+    monkeypatch.setattr("raftcluster.mail.greylist.records.merging.ROWS_MAX", 2)
+    monkeypatch.setattr("raftcluster.storage.unmerged.PART_BYTES", 1_500)
+    join(cluster, host)
+    assert len(unmerged_parts(host)) > 2
+    with start(host):
+        eventually(lambda: not is_merging(host))
+        assert rows(cluster) == brought
+
+
+@pytest.mark.parametrize("wrong", [None, "text", [], [[]], [[0] * 12], -1.0])
+def test_malformed_copy_of_a_record_is_rejected(cluster, wrong):
+    ident = hold(cluster, message("model"))
+    ((copy,),) = cluster.query("quarantine", lambda tables, now: list(merging.record_batches(tables, now)))
+    cluster.quarantine.discard(ident)
+    for at in range(len(copy)):
+        if copy[at] != wrong:
+            with pytest.raises(Rejected):
+                propose(cluster, ["merge", [[*copy[:at], wrong, *copy[at + 1 :]]], "mx1"])
+    assert cluster.overview()["held_messages"] == 0
 
 
 def test_message_whose_id_is_taken_gets_another(cluster, host, start, smtp):

@@ -25,6 +25,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of, to_address
 from raftcluster.internal.error_classes import REFUSALS, try_again
 from raftcluster.internal.host import Host
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.old_releases import is_too_old_product
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.api import (
@@ -55,7 +56,7 @@ from raftcluster.transport.certificates import (
     verify_key,
     verify_token_signature,
 )
-from raftcluster.transport.handshake import SAFE_DEFAULTS, VERSION_FIELD, printable
+from raftcluster.transport.handshake import VERSION_FIELD, printable
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import TlsStream
 

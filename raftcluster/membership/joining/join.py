@@ -39,6 +39,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, StorageRefusal, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.membership.joining import address_trial
@@ -88,7 +89,7 @@ from raftcluster.transport.certificates import (
     verify_root,
 )
 from raftcluster.transport.connect import dial_rooted
-from raftcluster.transport.handshake import SAFE_DEFAULTS, check_member_version
+from raftcluster.transport.handshake import check_member_version
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.stream import TlsStream

@@ -26,6 +26,7 @@ from typing import Any, Final, Self
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OtherCluster, RaftclusterError, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import check_address, expect
 from raftcluster.membership.temporary import classified
@@ -35,7 +36,7 @@ from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import certificate_hash, public_key, request_hash, sign, verify_root
 from raftcluster.transport.connect import dial_untrusted
-from raftcluster.transport.handshake import NO_CLUSTER, SAFE_DEFAULTS
+from raftcluster.transport.handshake import NO_CLUSTER
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.sockets import Resolve
 from raftcluster.transport.stream import TlsStream

@@ -22,6 +22,7 @@ from raftcluster.internal import failpoints
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.host import Host
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
@@ -49,7 +50,7 @@ from raftcluster.membership.trust import endorsement
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import REMOVED, DataDirectory, knows_removal
 from raftcluster.transport.certificates import fingerprint, validity
-from raftcluster.transport.handshake import SAFE_DEFAULTS, printable
+from raftcluster.transport.handshake import printable
 from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
 from raftcluster.transport.sockets import Resolve

@@ -18,9 +18,9 @@ from raftcluster.errors import Rejected
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine.clients import ClientRecord, merge_client
 from raftcluster.mail.greylist.machine.expiry import RECORDS, Due, add_due
-from raftcluster.mail.greylist.machine.record import NODES_MAX, Record, join
+from raftcluster.mail.greylist.machine.record import HEAD, NODE, NODES_MAX, Record, inspect_record, join
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
-from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
+from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN, ActiveTombstones
 
 ROWS_MAX: Final = 500
 """Maximum number of rows in one merge command."""
@@ -52,10 +52,16 @@ def unpack_copies(rows: Value, what: str, decode: Callable[[bytes, bytes], R]) -
     return found
 
 
+def checked_row(key: bytes, row: bytes) -> bytes:
+    """Return a record's row as it is. Raises `ValueError` or `struct.error` if it is corrupt."""
+    inspect_record(key, row)
+    return row
+
+
 def merge_records(
-    tables: Tables, copies: Iterable[tuple[bytes, int, Record]], time: int, current: SettingsRevision, due: Due
+    tables: Tables, copies: Iterable[tuple[bytes, int, bytes]], time: int, current: SettingsRevision, due: Due
 ) -> list[int]:
-    """Merge copies into the records, and add the keys of new records to `due`.
+    """Merge copies, whose rows `checked_row` has accepted, into the records. Add the new keys to `due`.
 
     Returns the numbers of joined, expired and forgotten copies.
     """
@@ -64,26 +70,32 @@ def merge_records(
     joined = 0
     expired = 0
     forgotten = 0
-    for key, began, record in copies:
+    has_tombstones = bool(tables.scan(FORGOTTEN, limit=1))
+    privacy = current.settings.privacy
+    for key, began, copy in copies:
+        first, last, expires, _, nodes = HEAD.unpack_from(copy)
         # Tombstones last for one `life`, so a copy kept for longer might have been forgotten in the meantime.
-        if record.expires <= time or record.last + life <= time or (began + life <= time and began):
+        if expires <= time or last + life <= time or (began + life <= time and began):
             expired += 1
             continue
-        if tombstones.covers(key, record.first, record.triplet):
+        triplet = copy[HEAD.size + nodes * NODE.size :]
+        if has_tombstones and tombstones.covers(key, first, triplet):
             forgotten += 1
             continue
-        triplet = b"" if current.settings.privacy else record.triplet
-        if not (triplet and began <= record.first <= record.last <= time and record.expires <= record.last + life):
-            first = min(max(record.first, began), time)
-            last = min(max(record.last, first), time)
-            record = record._replace(first=first, last=last, expires=min(record.expires, last + life), triplet=triplet)
+        # Most copies are stored as they are. That saves the time for unpacking and packing them.
+        if privacy or not (began <= first and last <= time and expires <= last + life):
+            first = min(max(first, began), time)
+            last = min(max(last, first), time)
+            expires = min(expires, last + life)
+            triplet = b"" if privacy else triplet
+            copy = Record.unpack(copy)._replace(first=first, last=last, expires=expires, triplet=triplet).pack()
         row = tables.get(RECORDS, key)
         if row is None:
-            add_due(due, key, record.expires, time)
+            add_due(due, key, expires, time)
         elif time < (known := Record.unpack(row)).expires:
-            record = join(known, record)
-            record = record._replace(counters=record.counters[:NODES_MAX])
-        tables.put(RECORDS, key, record.pack())
+            record = join(known, Record.unpack(copy))
+            copy = record._replace(counters=record.counters[:NODES_MAX]).pack()
+        tables.put(RECORDS, key, copy)
         joined += 1
     return [joined, expired, forgotten]
 

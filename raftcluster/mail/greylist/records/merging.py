@@ -23,7 +23,7 @@ from raftcluster.mail.greylist.machine.record import RECORDS
 from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
 
 COMMANDS_IN_FLIGHT: Final = 4
-"""Enough to keep the cluster busy, and few enough that a check waits only some milliseconds behind them."""
+"""Enough to share the cost of a log entry, and few enough that checks do not wait long behind them."""
 
 
 def merge_commands(tables: ReadTables) -> Iterator[Value]:
