@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any, cast
+
 import click
 
 from raftcluster.cli import output
@@ -43,7 +45,7 @@ def ack(position: int) -> None:
 def publish(severity: str, text: str, key: str, ttl: float, payload: str | None) -> None:
     """Publish TEXT to the whole cluster. SEVERITY is info, warning, error or critical."""
     data = None if payload is None else json_or_text(payload)
-    position = control().notifications.publish(severity, text, key=key, payload=data, ttl=ttl)
+    position = control().notifications.publish(cast(Any, severity), text, key=key, payload=data, ttl=ttl)
     output.result({"position": position}, f"published at {position}")
 
 

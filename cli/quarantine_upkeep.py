@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import click
 
@@ -68,7 +68,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) 
         is_changed = future != present or not if_needed
         if is_changed:
             _confirm_losses(present, future, yes)
-            quarantine.configure(given, author=author(), reason=reason)
+            quarantine.configure(cast("dict[Any, Any]", given), author=author(), reason=reason)
     output.change(plain(quarantine.settings()), _show_settings, is_changed=is_changed)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from benchmarks.support import go, mail
 from benchmarks.support.latency import quantile
@@ -55,7 +55,7 @@ def _ours(network: Network, directory: Path, lines: Mapping[int, Line]) -> Itera
         for node in providers.nodes.values():
             node.wrapper = ("env",)  # This starts the installed program, and not a fork of a preloaded one.
         providers.form()
-        providers.client(1).greylist.configure(caller.SETTINGS)
+        providers.client(1).greylist.configure(cast("dict[Any, Any]", caller.SETTINGS))
         providers.move(lines)
         yield Target("policy", NODES * [f"127.0.0.1:{POLICY_PORT}"])
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from unittest.mock import patch
 
 import raftcluster
@@ -46,7 +46,7 @@ def ours(directory: Path, day: MailDay, settings: Mapping[str, Any]) -> Iterator
         service = Service(
             directory, policy=f"inet:127.0.0.1:{policy}", deadline=PATIENCE, nameservers=names.address, dedicated=True
         )
-        stack.enter_context(service).node.greylist.configure({"delay": DELAY, **settings})
+        stack.enter_context(service).node.greylist.configure({"delay": DELAY, **cast("dict[Any, Any]", settings)})
         send = stack.enter_context(_connection(policy))
 
         def ask(moment: int, request: dict[str, str]) -> str:

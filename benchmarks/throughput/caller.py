@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator
 from itertools import starmap
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import raftcluster
 from benchmarks.support.creation import create
@@ -245,7 +245,7 @@ def serve_requests(node: Node) -> Iterator[list[Any]]:
             case ["invite", name]:
                 reply(invite(node.members.invite, name))
             case ["configure"]:
-                reply(node.greylist.configure(SETTINGS, deadline=DEADLINE_SECONDS))
+                reply(node.greylist.configure(cast("dict[Any, Any]", SETTINGS), deadline=DEADLINE_SECONDS))
             case request:
                 yield request
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, NamedTuple, cast, overload
 
 from raftcluster import codec
-from raftcluster.codec import Value
+from raftcluster.codec import PlainValue, Value
 from raftcluster.config import history, limits
 from raftcluster.config.change_chain import Proof
 from raftcluster.config.history import Difference
@@ -41,6 +41,8 @@ from raftcluster.config.rules import (
     KINDS,
     NODES,
     BlobMissing,
+    ConfigChange,
+    ConfigCondition,
     KeyFilter,
     RevisionMismatch,
     ValueTooLarge,
@@ -147,7 +149,7 @@ class Config:
     def set(
         self,
         key: str,
-        value: Value,
+        value: PlainValue,
         *,
         node: str | None = None,
         reason: str = "",
@@ -213,8 +215,8 @@ class Config:
     @draws_one_id
     def transact(
         self,
-        conditions: Sequence[Sequence[Value]],
-        changes: Sequence[Sequence[Value]],
+        conditions: Sequence[ConfigCondition],
+        changes: Sequence[ConfigChange],
         *,
         reason: str = "",
         author: str = "",

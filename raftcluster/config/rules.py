@@ -8,10 +8,10 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Literal
 
 from raftcluster import codec
-from raftcluster.codec import Value
+from raftcluster.codec import PlainValue, Value
 from raftcluster.config import limits
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
@@ -35,6 +35,11 @@ KeyFilter = Callable[[str], bool]
 _KEY: Final = re.compile(r"[a-z0-9_.-]+(?:/[a-z0-9_.-]+)*", re.ASCII)
 _PREFIX: Final = re.compile(r"[a-z0-9_./-]*", re.ASCII)
 _SEGMENT: Final = re.compile(r"[a-z0-9_.-]+", re.ASCII)
+
+ConfigChange = tuple[Literal["set"], str, PlainValue] | tuple[Literal["delete"], str] | list[Value]
+"""A change in a transaction. A type checker finds a misspelled verb in a tuple, but not in a list."""
+ConfigCondition = tuple[str, Literal["revision"], int] | tuple[str, Literal["value"], PlainValue] | list[Value]
+"""A condition of a transaction."""
 
 
 class NodeLocal(Rejected):

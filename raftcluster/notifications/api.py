@@ -23,6 +23,7 @@ from raftcluster.notifications.machine import (
     NAME,
     Notification,
     NotificationPage,
+    Severity,
     check_consumer,
     check_position,
     check_publication,
@@ -72,7 +73,7 @@ class Notifications:
     @draws_one_id
     def publish(
         self,
-        severity: str,
+        severity: Severity,
         text: str,
         *,
         key: str = "",

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import math
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, get_args
 
 from raftcluster import codec
 from raftcluster.codec import Value
@@ -68,7 +68,8 @@ KEYS: Final = "keys"
 EXPIRIES: Final = "expiries"
 CURSORS: Final = "cursors"
 SWEEP: Final = 100  # maximum items removed per tick
-SEVERITIES: Final = ("info", "warning", "error", "critical")
+Severity = Literal["info", "warning", "error", "critical"]
+SEVERITIES: Final[tuple[Severity, ...]] = get_args(Severity)
 
 _LAST: Final = b"last"
 _DROPPED: Final = b"dropped"

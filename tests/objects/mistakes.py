@@ -119,3 +119,17 @@ def with_returned_types(node: Node, client: Client) -> None:
     assert_type(node.members.list(), list[types.Member])
     assert_type(client.members.get("mx1"), types.Member)
     print(types.Membre)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def with_misspelled_words(node: Node, worker: Worker) -> None:
+    node.notifications.publish("error", "text")
+    node.notifications.publish("fatal", "text")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    worker.notifications.publish("fatal", "text")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    node.config.transact([("a", "revision", 0)], [("set", "a", {"b": [1]}), ("delete", "c")])
+    node.config.transact([], [("sett", "a", 1)])  # type: ignore[list-item]  # pyright: ignore[reportArgumentType]
+    worker.config.transact([("a", "revison", 0)], [])  # type: ignore[list-item]  # pyright: ignore[reportArgumentType]
+    node.config.set("a", object())  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    node.greylist.configure({"replicate": False, "delay": "5m"})
+    node.greylist.configure({"replicat": "maybe"})  # type: ignore[dict-item]  # pyright: ignore[reportArgumentType]
+    worker.greylist.configure({"replicat": "maybe"})  # type: ignore[dict-item]  # pyright: ignore[reportArgumentType]
+    worker.quarantine.configure({"retension": "9d"})  # type: ignore[dict-item]  # pyright: ignore[reportArgumentType]

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import raftcluster
 from benchmarks.support import creation, go, mail, slow_syncs
@@ -195,7 +195,7 @@ class Served(Servers):
             )
             self._serve(name, policy)
         self._wait_until_ready()
-        self._client(NAMES[0]).greylist.configure(caller.SETTINGS)
+        self._client(NAMES[0]).greylist.configure(cast("dict[Any, Any]", caller.SETTINGS))
 
     def _options(self, name: str) -> list[str]:
         """Return the further options of this node's `serve`."""

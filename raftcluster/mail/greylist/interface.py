@@ -14,6 +14,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.setting_names import GreylistSetting
 
 Outgoing = Sequence[tuple[str | bytes, str | bytes]]
 """The envelope sender and recipient of each mail that local users sent."""
@@ -102,7 +103,7 @@ class GreylistInterface(ABC):
     @draws_one_id
     def configure(
         self,
-        changes: Mapping[str, Value],
+        changes: Mapping[GreylistSetting, Value],
         *,
         reason: str = "",
         author: str = "",

@@ -6,13 +6,14 @@ import os
 import signal
 import subprocess
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.utf8 import truncate
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications
+from raftcluster.notifications.machine import Severity
 
 ALARM_COMMAND_SECONDS: Final = 30.0
 """Timeout after which the operator's command is killed, so that it does not hold up the next alarm."""
@@ -72,7 +73,7 @@ def publish(notifications: Notifications, change: AlarmChange) -> None:
     stale = [each.position for each in known if each.acknowledged is None and each.key != stays_open]
     if not any(each.key == key for each in known):  # The previous leader may have published it.
         position = notifications.publish(
-            alarm.level if change.is_raised else "info",
+            cast("Severity", alarm.level) if change.is_raised else "info",
             truncate(change.message, notifications_limits.NOTIFICATION_TEXT_BYTES),
             key=key,
             payload={"code": alarm.code, "subject": alarm.subject, "raised": change.is_raised},

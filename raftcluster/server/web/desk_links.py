@@ -149,7 +149,7 @@ def _remove_invalid(node: CoreNode, author: str) -> None:
 
 def _delete(node: CoreNode, keys: list[str], author: str, reason: str) -> None:
     for start in range(0, len(keys), config_limits.TRANSACTION_KEYS):
-        changes = [("delete", key) for key in keys[start : start + config_limits.TRANSACTION_KEYS]]
+        changes = [["delete", key] for key in keys[start : start + config_limits.TRANSACTION_KEYS]]
         node.config.transact([], changes, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
 
 

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from tempfile import gettempdir
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
@@ -304,5 +304,5 @@ class _Move:
         # `configure` sets `lab` for a short delay.
         settings = Settings.of({**self.settings.values(), **changes, "lab": True})
         if changes and not self._dry_run:
-            self._greylist.configure(changes, **self._origin)
+            self._greylist.configure(cast("dict[Any, Any]", changes), **self._origin)
         self.settings = settings
