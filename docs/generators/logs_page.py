@@ -43,7 +43,8 @@ Empty fields are left out.
 A program that embeds a node can write entries with further actions and categories.
 
 An entry with the action `Held` is written for each recipient of a held message. Its `reason` is the id of the message,
-and its `source` is `lmtp`. Its `client`, `client_name` and `helo` are taken from the topmost `Received:` header.
+and its `source` is `lmtp`, or `product` after `quarantine.hold`.
+Its `client`, `client_name` and `helo` are taken from the topmost `Received:` header.
 
 ## Reasons
 
