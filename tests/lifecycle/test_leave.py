@@ -99,7 +99,8 @@ def arriving_mail(nodes) -> Iterator[dict[str, str]]:
             thread.join()
 
 
-def test_dismantled_members_keep_the_state_and_the_mail_that_they_received(three):
+def test_dismantled_members_keep_the_state_and_the_mail_that_they_received(three, monkeypatch):
+    monkeypatch.setattr("raftcluster.mail.quarantine.machine.BATCH_MESSAGES", 2)
     nodes = list(three)
     former_id = nodes[0].cluster_id
     nodes[0].config.set("shop/colour", "green")
