@@ -31,7 +31,7 @@ _MADE_WITH = {
     "notifications.follow": "notifications.subscribe",
     "propose": "submit submit_many lease.__call__",
     "status": "schemas",
-    "status.watch": "watch_status",
+    "status.watch": "watch_status awatch_status",
     "web.links": "desk_links",
     "web.revoke": "revoke_web_tokens",
     "web.token": "web_token",
@@ -41,6 +41,12 @@ _MADE_WITH = {
 _CALL_OF = {method: call for call, methods in _MADE_WITH.items() for method in methods.split()}
 _WITHOUT_CALL = ("__init__", "about", "call", "close", "stream")
 _GROUPS = {"read": ["the read group", "the change group"], "change": ["the change group"], None: []}
+
+
+def is_for_workers(member: str) -> bool:
+    """Return False for a member of both handles that only a `Client` may use."""
+    call = CALLS.get(_CALL_OF.get(member, member))
+    return call is None or call.workers
 
 
 def callers(entry: str, method: str) -> str:

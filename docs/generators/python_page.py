@@ -14,7 +14,7 @@ from pathlib import Path
 
 import raftcluster
 from docs.generators.anchors import Anchors
-from docs.generators.python_callers import callers
+from docs.generators.python_callers import callers, is_for_workers
 from docs.generators.python_docstring import argument_names, to_line, to_markdown
 from docs.generators.python_source import Definition, Function, find
 from tests.support.checkout import ROOT
@@ -311,9 +311,14 @@ def members(name: str) -> dict[str, Definition]:
 
     shown = {"__call__", *OPERATORS, *(["__init__"] if name in CONSTRUCTED.split() else [])}
     found = collect(definition(name)) if isinstance(definition(name).node, ast.ClassDef) else {}
-    if name in HANDLES:  # The calls that they share with a node are shown once, there.
-        shared = {*members("Node"), "alogs"}
-        found = {key: each for key, each in found.items() if key in ("__init__", "close") or key not in shared}
+    if (
+        name in HANDLES
+    ):  # Each call is shown once: at the node if it has the call, and else at the first who may make it.
+        shared = {*members("Node"), "alogs"} - {"close", "aclose"}
+        own = {key: each for key, each in found.items() if key not in shared}
+        found = {
+            key: each for key, each in own.items() if key == "__init__" or is_for_workers(key) == (name == "Worker")
+        }
     if name.startswith("types."):
         found = {key: each for key, each in found.items() if each.is_field or key in (*METHODS_OF_TYPES, *shown)}
     return {key: each for key, each in found.items() if key in shown or not key.startswith("_")}

@@ -29,6 +29,7 @@ from raftcluster.internal.waiting.leaders import LeaderCallback, LeaderThread
 from raftcluster.machine import ReadTables
 from raftcluster.server import node_calls
 from raftcluster.server.socket_clients import ControlClient, LastingClient
+from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
     from raftcluster.config.worker import WorkerConfig
@@ -436,6 +437,16 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
     # ---- Calls that only other processes make
 
+    def watch_status(self, every: float = 1.0) -> Iteration[NodeStatus]:
+        """Yield the node's status every `every` seconds, until the iterator is closed."""
+        refuse_timedelta("every", every)
+        return self._client.stream("status.watch", every=every)
+
+    def awatch_status(self, every: float = 1.0) -> AsyncIteration[NodeStatus]:
+        """The asyncio version of `watch_status`, for `async for`."""
+        refuse_timedelta("every", every)
+        return self._client.astream("status.watch", every=every)
+
     def bury(self, tombstone: bytes) -> str:
         """Tear the node down, given a tombstone that proves that its cluster was destroyed. Return the event's id."""
         return str(self.call("bury", tombstone=tombstone))
@@ -583,7 +594,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
             self._objects.close()
         lasting.close()
         if "config" in vars(self):
-            self.config.close()
+            internals(self.config).close()
         process_queue().flush()
 
     aclose = twin(close)

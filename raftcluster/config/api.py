@@ -423,6 +423,7 @@ class Config:
         Returns:
             A handle whose `close` stops the calls. If you discard it, they continue until the node is closed.
         """
+        check_prefix(prefix)
         return self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
 
     def _apply_unwatched(self, prefix: str, apply: Apply, lifetime: float) -> None:

@@ -48,9 +48,8 @@ class StatusWatch:
         self._closed.set()
 
 
-def watch_status(self: CoreNode, every: float = 1.0) -> Iterator[NodeStatus]:
-    """Yield the node's status every `every` seconds, until the iterator is closed."""
-    return StatusWatch(self.status, every)
+def _watch_status(node: CoreNode, *, every: float = 1.0) -> Iterator[NodeStatus]:
+    return StatusWatch(node.status, every)
 
 
 def _backup(
@@ -70,6 +69,7 @@ def _verify(node: CoreNode, *, deadline: float) -> Items:
     return Items(steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()})
 
 
+CALLS.add(SocketCall("status.watch", api=_watch_status, run=_watch_status, workers=False, right="read", is_stream=True))
 CALLS.add(SocketCall("backup", run=_backup, workers=False, is_stream=True))
 CALLS.add(SocketCall("verify", run=_verify, workers=False, right="change", is_stream=True))
 CALLS.add(SocketCall("bury", api=CoreNodeApi._bury, part=internals, workers=False))  # noqa: SLF001
@@ -79,7 +79,6 @@ class NodeCalls(ApiPart):
     """The methods of `Node` that take one call each."""
 
     status, astatus = CALLS.call("status", CoreNodeApi.status, workers=True, right="read")
-    watch_status, awatch_status = CALLS.stream("status.watch", watch_status, watch_status, right="read")
     overview, aoverview = CALLS.call("overview", CoreNodeApi.overview)
     wait_ready, await_ready = CALLS.call("wait_ready", CoreNodeApi.wait_ready, waits="seconds")
     audit, aaudit = CALLS.call("audit", CoreNodeApi.audit, right="change")

@@ -15,7 +15,7 @@ CONTRACTS = """
     tests/conventions/test_docs.py tests/conventions/test_failpoints.py
     tests/conventions/test_imports.py tests/conventions/test_rules.py tests/conventions/test_threads.py
     tests/library/test_public_names.py tests/library/test_signatures.py tests/node/test_status_keys.py
-    tests/server/test_call_tables.py tests/server/test_rights.py tests/server/test_worker_surface.py
+    tests/server/test_call_tables.py tests/server/test_rights.py tests/library/test_one_api.py
     tests/released/test_replicated.py tests/released/test_stored.py tests/released/test_surface.py
     tests/native/test_packing.py
 """.split()

@@ -184,6 +184,13 @@ def paths() -> list[str]:
     return sorted(path for name in names for path in REACHED_THROUGH.get(name, [name]))
 
 
+def is_closed_to_workers(path: str) -> bool:
+    """Return True if a worker may not call the method with this path."""
+    made_with = {"logs": "logs.lines", "maillog.read": "logs.lines", "files.read": "files.get"}
+    call = CALLS.get(made_with.get(path, path))
+    return call is not None and not call.workers
+
+
 def random_step(random: Random, path: str, parts: Any) -> Step:
     """Return a call with the arguments that it needs and some others. One text in six is odd."""
     names = []

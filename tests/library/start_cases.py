@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from tests.library.generated_calls import Jobs, Notes, Runs, usual_value
+from raftcluster import Worker
+from tests.library.generated_calls import Jobs, Notes, Runs, is_closed_to_workers, usual_value
 from tests.support.parts import method_or_internal
 
 
@@ -20,7 +21,7 @@ def _paths(table: str) -> list[str]:
 
 
 NEEDS_NOTHING = _paths("""
-    : about overview status
+    : about events overview status
     backups: cancel status
     config.local: delete get keys set
     files: hosts
@@ -41,7 +42,7 @@ NEEDS_DATA = _paths("""
     greylist.records: acts header page show
     lease: list
     local_notes: get
-    members: facts
+    members: facts log
     notifications: last list
     quarantine: describe headers is_malware list new_id search select settings show usage
     teardown: progress
@@ -85,15 +86,17 @@ LEFT_OUT = {
         greylist.correspondents: load
         greylist.lists: load
         greylist.records: export forgetting load
-        quarantine: release_many
+        quarantine: hold release_many upload
         status: metrics
     """),
     "It is an operator's procedure, with preconditions and waits of its own.": _paths("""
-        : backup bury destroy give_up_vote logs transfer verify
+        : backup bury destroy give_up_vote logs transfer verify watch_status
+        : desk_links revoke_web_tokens web_token withdraw_desk_link
         backups: schedule
         certs: abort export progress rotate verify wait
         logs: lines
-        members: confirm_clock invite is_following move prefer remove rename rename_product replace set_role
+        members: confirm_clock enable_feature invite is_following move prefer remove rename
+        members: rename_product replace set_role
         quarantine: census copies export release_alone
         status: watch
         teardown: destroy_this_host plan
@@ -102,7 +105,6 @@ LEFT_OUT = {
     """),
     "It opens, closes or connects the parts of a node or a worker.": _paths("""
         : close open report_article schemas wait_ready
-        config: close
         files: alarms
         greylist: decided decided_many preload
         quarantine: attach
@@ -136,6 +138,8 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
 
 def method_of(host: Any, path: str, prefix: str = "") -> Any:
     """Return a method of a node or a worker, or with the prefix "a" its asyncio form. Return None if there is none."""
+    if isinstance(host, Worker) and is_closed_to_workers(path):
+        return None
     handles = SimpleNamespace(
         jobs=Jobs(host), notes=Notes(host), runs=Runs(host), local_notes=Notes(host, consistency="local")
     )

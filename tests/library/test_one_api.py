@@ -36,9 +36,8 @@ from raftcluster import (
 from raftcluster.internal.retries.request_ids import is_drawing
 from raftcluster.server.control_server import ControlServer, GroupServer
 from raftcluster.testing import Cluster
-from tests.library.generated_calls import BODY, IDS, VALUES, Runs, usual_value
+from tests.library.generated_calls import BODY, IDS, VALUES, Runs, is_closed_to_workers, usual_value
 from tests.support.helpers import eventually
-from tests.support.program import CALLS
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -167,7 +166,9 @@ def arguments_for(site, path: str) -> dict:
         "files.results": {"name": "a.txt", "revision": 1},
         "files.rollback": {"revision": node.files.log()[-1].revision},
         "greylist.correspondents.load": {"postfix_log": io.BytesIO()},
-        "greylist.lists.load": {"path": site.folder / "list", "kind": "sender"},
+        "greylist.lists.load": {"path": site.folder / "list", "about": "sender"},
+        "greylist.records.forget": {"client": "192.0.2.99"},
+        "greylist.records.forgetting": {"client": "192.0.2.99"},
         "greylist.records.load": {"path": site.folder / "export"},
         "greylist.check_many": {"mails": [Mail(**MAIL)]},
         "greylist.submit_many": {"mails": [Mail(**MAIL)]},
@@ -198,7 +199,8 @@ def arguments_for(site, path: str) -> dict:
         "wait_ready": {"seconds": 30.0},
     }.get(path, {})
     found = inspect.signature(attrgetter(path)(node)).parameters
-    required = [name for name, each in found.items() if each.default is each.empty or name == "author"]
+    named = {name: each for name, each in found.items() if each.kind is not each.VAR_KEYWORD}
+    required = [name for name, each in named.items() if each.default is each.empty or name == "author"]
     return {name: usual_value(path, name) for name in required if name not in {*special, "apply", "callback"}} | special
 
 
@@ -249,11 +251,6 @@ def types_in(value):
     if isinstance(value, list | tuple):
         return type(value), [types_in(each) for each in value[:1]]
     return type(value)
-
-
-def is_closed_to_workers(path: str) -> bool:
-    call = CALLS.get("logs.lines" if path in LOGS else "files.get" if path == "files.read" else path)
-    return call is not None and not call.workers
 
 
 def differences(site, path: str, changed: dict) -> Iterator[str]:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import get_type_hints
 
 import raftcluster
+from raftcluster import Config, Leases, Notifications
 from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.mail.files.api import SharedFiles
@@ -14,18 +15,18 @@ from raftcluster.mail.maillog.api import MailLog
 from raftcluster.node.api import CoreNodeApi
 from raftcluster.node.node import CoreNode
 from raftcluster.server.service import CoreService
-from tests.released.surface import type_hints
+from raftcluster.types import Certs, Leaders, Members, ScheduledBackups, Teardown, Tokens
 
 
 def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
     """Yield each parameter of the package's functions and classes and of a node's APIs, with its function's name."""
-    apis = [kind for name, kind in type_hints(CoreNode).items() if not name.startswith("_")]
+    apis = [Config, Leases, Notifications, Leaders, Members, Tokens, Certs, ScheduledBackups, Teardown]
     apis += [CoreNodeApi, CoreNode, CoreService, RemoteNode, MailLog, SharedFiles]
     for owner in {*(getattr(raftcluster, name) for name in raftcluster.__all__), *apis}:
         members = vars(owner) if inspect.isclass(owner) else ()
         for each in [owner, *(getattr(owner, name) for name in members if name == "__init__" or name[0] != "_")]:
             if (inspect.isfunction(each) or inspect.ismethod(each)) and each.__module__.startswith("raftcluster"):
-                name = each.__qualname__.removeprefix("Core").replace("NodeApi.", "Node.")
+                name = each.__qualname__.removeprefix("Core").replace("NodeApi.", "Node.").replace("Interface.", ".")
                 yield from ((name, one) for one in inspect.signature(each).parameters.values())
 
 
@@ -39,6 +40,7 @@ def test_node_settings_and_node_constructor_have_the_same_type_hints() -> None:
 def test_no_public_function_takes_untyped_kwargs() -> None:
     found = {name: each.annotation for name, each in public_parameters() if each.kind is each.VAR_KEYWORD}
     assert found == {
+        **{f"RemoteNode.{name}": "Value" for name in ("call", "acall", "stream", "astream")},  # Calls by name.
         "Node.open": "Unpack[NodeSettings]",
         "Service.__init__": "Unpack[NodeSettings]",
         "ServiceProcess.__init__": "Unpack[ProcessSettings]",
@@ -47,6 +49,7 @@ def test_no_public_function_takes_untyped_kwargs() -> None:
 
 RELEASED_DURATIONS = {
     "at_least": "Lease.__init__",
+    "every": "RemoteNode.watch_status RemoteNode.awatch_status",
     "claim": "Quarantine.release",
     "patience": "Worker.__init__",
     "ready_seconds": "Node.open Service.__init__",

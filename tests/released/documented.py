@@ -50,7 +50,8 @@ def _is_documented(name: str) -> bool:
     if name in python_page.names() or member.startswith("__"):
         return True
     at_node = re.sub(r"^(worker|client)\b", "node", owner)  # Their calls are described at the node.
-    for each in (owner, at_node):
+    handles = ("worker", "client") if owner in ("worker", "client") else ()  # They have the same members.
+    for each in (owner, at_node, *handles):
         entry = IN_THE_REFERENCE.get(each, each)
         if entry in python_page.names() and member in _described_members(entry):
             return True

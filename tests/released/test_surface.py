@@ -86,7 +86,7 @@ def _calls(then: list[str], now: list[str]) -> Iterator[tuple[str, str]]:
         its_place, its_default = new[name]
         if place is not None and its_place != place:
             yield f"{name} is at another place", name
-        if default is not None and its_default != default:
+        if default is not None and default not in (its_default, f"{its_default}.0"):
             yield f"{name}={default} by default, and now {its_default or 'it must be given'}", name
     for name in new.keys() - old.keys():
         if new[name][1] is None and name[0] != "*":

@@ -15,7 +15,6 @@ from raftcluster.calls import protocol
 from raftcluster.calls.conversation import Conversation
 from raftcluster.config import api as config_api
 from raftcluster.internal import limits
-from raftcluster.internal.records import plain
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.helpers import NEVER_SECONDS, eventually
@@ -61,7 +60,7 @@ def client(node, tmp_path):
 @pytest.mark.parametrize("kind", ["worker", "client"])
 def test_list_responses_larger_than_one_frame_arrive_intact(node, kind, request):
     caller = request.getfixturevalue(kind)
-    expected = [KEYS, plain(node.notifications.list())]
+    expected = [KEYS, node.notifications.list()]
 
     async def both_at_once():
         return await asyncio.gather(caller.config.akeys("tenants/"), caller.notifications.alist())

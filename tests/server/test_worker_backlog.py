@@ -169,5 +169,5 @@ def test_malformed_worker_report_is_rejected(node, worker):
             for counts in (None, [[-1]], [["pass", "unavailable", True, -1]], [["other", "unavailable", True, 1]]):
                 with pytest.raises(Rejected, match="counts"):
                     patient.call(call, counts=counts, since=0.0)
-        with pytest.raises(Rejected, match="colour"):
+        with pytest.raises(TypeError, match="colour"):
             patient.maillog.write("antispam", "Deleted", colour="red")

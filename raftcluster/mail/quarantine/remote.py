@@ -8,7 +8,7 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftcluster.calls.call import SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, declared_by
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import check_deadline
@@ -137,17 +137,9 @@ class RemoteQuarantine(ApiPart):
             raise malware_error(arguments["id"])
         return {name: value for name, value in arguments.items() if name != "malware"}
 
-    def hold(
-        self,
-        envelope: Envelope,
-        message: bytes | bytearray,
-        *,
-        reason: str = "",
-        malware: bool = False,
-        deadline: float = QUARANTINE_HOLD_SECONDS,
-    ) -> str:
-        """Hold a message as `Quarantine.hold` does. A large message is sent to the node in parts."""
-        return send_to_hold(self._client, envelope, message, reason, malware, deadline)
+    @declared_by(Quarantine.hold)
+    def hold(self, arguments: dict[str, Any]) -> str:
+        return send_to_hold(self._client, **{**(Quarantine.hold.__kwdefaults__ or {}), **arguments})
 
     ahold = twin(hold)
 
