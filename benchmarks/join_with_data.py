@@ -29,14 +29,18 @@ from raftcluster import Node
 from raftcluster.mail.quarantine.extension import FOLDER
 from raftcluster.storage.unmerged import is_merging
 from tests.support.helpers import eventually, free_ports
-from tests.support.quarantine_nodes import HOLDING, address
 
 PATIENCE_SECONDS: Final = 1_800.0
 SAMPLE_SECONDS: Final = 0.05
+HOLDING: Final[dict[str, Any]] = {"quarantine": ("127.0.0.1", 0), "nameservers": "none"}
+
+
+def _address() -> tuple[str, int]:
+    return "127.0.0.1", free_ports(1)[0]
 
 
 def _fill(host: Path, messages: int, triplets: int) -> None:
-    raftcluster.init(host, cluster="standalone", node="mx2", listen=address())
+    raftcluster.init(host, cluster="standalone", node="mx2", listen=_address())
     with Node.open(host, nameservers="none") as node:
         fill(node, host / FOLDER, messages)
         bring(node, 0, triplets, cluster_now(node) + 30 * DAY_MS)
@@ -51,14 +55,14 @@ def _back_up(host: Path, file: Path) -> float:
 
 def _restore(host: Path, file: Path) -> float:
     begin = time.monotonic()
-    raftcluster.restore(host, file, node="mx2", listen=address())
+    raftcluster.restore(host, file, node="mx2", listen=_address())
     with Node.open(host, **HOLDING):
         return time.monotonic() - begin
 
 
 def _join(host: Path, member: tuple[str, int], token: str) -> float:
     begin = time.monotonic()
-    raftcluster.join(host, address=member, token=token, node="mx2", listen=address(), keep_data=True)
+    raftcluster.join(host, address=member, token=token, node="mx2", listen=_address(), keep_data=True)
     return time.monotonic() - begin
 
 
