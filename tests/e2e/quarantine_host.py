@@ -63,14 +63,10 @@ class MailHost:
         """Wait until the one message with this subject is held, release it to all its recipients, and return these."""
 
         def held() -> list[str]:
-            return [
-                each["id"]
-                for each in self._quarantine.list(consistency="local")["messages"]
-                if each["reason"] == subject
-            ]
+            return [each.id for each in self._quarantine.list(consistency="local").messages if each.reason == subject]
 
         (ident,) = eventually(held, READY_SECONDS, f"the message {subject!r} is held")
-        recipients = self._quarantine.show(ident)["recipients"]
+        recipients = self._quarantine.show(ident).recipients
         for number in range(1, len(recipients) + 1):
             self._quarantine.release(ident, number)
-        return sorted(each["address"].decode() for each in recipients)
+        return sorted(each.address.decode() for each in recipients)

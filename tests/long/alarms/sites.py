@@ -118,7 +118,7 @@ class Site:
 
     def _join(self, host: Host, role: str) -> None:
         members = self.mx1.client.members
-        token = retried(lambda: str(members.invite(host.name, observer=role == "observer")["token"]), "an invitation")
+        token = retried(lambda: str(members.invite(host.name, observer=role == "observer")), "an invitation")
         join_with_retries(
             host.directory, address=self.mx1.place, token=token, node=host.name, listen=host.place, product=PRODUCT
         )

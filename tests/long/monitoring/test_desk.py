@@ -94,7 +94,7 @@ def ask(node: Served, **mail: str) -> str:
 def pass_after_wait(node: Served, other: Served, **mail: str) -> None:
     """Have a mail deferred, and retry it at the `other` node under a short delay until it passes."""
     greylist = node.client.greylist
-    delay = greylist.settings()["delay"]
+    delay = greylist.settings().delay
     assert ask(node, **mail).startswith("DEFER")
     greylist.configure({"delay": 1}, deadline=60)
     triplet = mail["client_address"], mail["sender"], mail["recipient"]

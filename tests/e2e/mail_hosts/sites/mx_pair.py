@@ -88,8 +88,8 @@ class MxPair:
     def held(self) -> dict[str, list[str]]:
         """Return the ids of the held messages, by the first words of their subjects."""
         found: dict[str, list[str]] = {}
-        for each in self.quarantine(1).list(consistency="linearizable")["messages"]:
-            found.setdefault(each["reason"].split()[0], []).append(each["id"])
+        for each in self.quarantine(1).list(consistency="linearizable").messages:
+            found.setdefault(each.reason.split()[0], []).append(each.id)
         return found
 
     def release(self, ids: Sequence[str], number: int) -> None:
