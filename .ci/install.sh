@@ -44,7 +44,7 @@ listed() { # GROUP...: prints what packages.txt lists for them, one need on each
 
 install_packages() { # GROUP...
     missing='' signs=''
-    for item in $(listed "$@" | grep -v '^+'); do
+    for item in $(listed "$@" | grep -v '^[+@]'); do
         present "${item#*=}" || missing="$missing ${item%%=*}" signs="$signs ${item#*=}"
     done
     [ -n "$missing" ] || return 0
@@ -104,30 +104,43 @@ install_locked() { # ENVIRONMENT ARGUMENTS OF PIP: installs the versions that co
         "$environment/bin/python" -m pip install -qq --disable-pip-version-check "$@" >&2
 }
 
+requirements() { # ENVIRONMENT [DEPENDENCY GROUP...]: prints what these groups of pyproject.toml ask for
+    # Debian 12's pip has no --group. It is not upgraded, so that the tests install with the pip that users have.
+    environment=$1
+    shift
+    [ $# -gt 0 ] || return 0
+    install_locked "$environment" dependency-groups
+    "$environment/bin/python" -m dependency_groups "$@"
+}
+
 lock() { # [OPTIONS OF UV]
     # uv gets an environment of its own, because .venv cannot be made while the pins disagree with pyproject.toml.
     need_python
     "$python" -m venv --clear build/lock
-    install_locked build/lock uv
+    install_locked build/lock dependency-groups uv
+    all_groups=$(build/lock/bin/python -m dependency_groups --list)
+    for group in $all_groups; do set -- --group "$group" "$@"; done
     build/lock/bin/uv pip compile pyproject.toml --quiet --all-extras --universal --python "$python" --python-version 3.11 \
         --no-annotate --no-emit-package raftcluster --custom-compile-command './run lock' --output-file constraints.txt "$@"
     # The resolver goes by the Pythons that a package claims, and may pin a version that has no file for this one.
     build/lock/bin/uv pip install --quiet --dry-run --python build/lock --requirement constraints.txt
 }
 
-stamps() { # EXTRAS: the files that hold the $state in which each of them was installed
+stamps() { # NAMES: the files that hold the $state in which each of these extras and dependency groups was installed
     echo "$1" | tr , '\n' | sed 's|^|.venv/ready-|'
 }
 
-is_installed() { # EXTRAS
+is_installed() { # NAMES
     for stamp in $(stamps "$1"); do
         [ "$(cat "$stamp" 2>/dev/null)" = "$state" ] || return 1
     done
 }
 
-prepare() { # [GROUP...]: installs their packages, and this checkout with their extras; a second time it takes a moment
+prepare() { # [GROUP...]: installs this checkout, and what packages.txt lists for them; a second time it takes a moment
     need_python "$@"
     extras=$(listed python "$@" | sed -n 's/^+//p' | paste -sd ,)
+    dependency_groups=$(listed "$@" | sed -n 's/^@//p')
+    names=$(listed python "$@" | sed -n 's/^[+@]//p' | paste -sd ,)
     state=$({
         find pyproject.toml setup.py raftcluster storage transport -name '*.toml' -o -name setup.py -o -name version.py -o -name '*.pxd' |
             sort | sed 's/\(.*\)\.pxd$/& \1.py/' | xargs cat constraints.txt # A .pxd file stands for a compiled module.
@@ -136,11 +149,11 @@ prepare() { # [GROUP...]: installs their packages, and this checkout with their 
         pwd
         present gcc && present Python.h && echo compiler
     } | sha256sum)
-    is_installed "$extras" && return 0
+    is_installed "$names" && return 0
     (
         ! command -v flock >/dev/null || flock 9
-        is_installed "$extras" && exit 0
-        say "setting up .venv ($extras) with Python $(about "$python" 3)"
+        is_installed "$names" && exit 0
+        say "setting up .venv ($names) with Python $(about "$python" 3)"
         if [ -f .venv/pyvenv.cfg ] && [ "$(about .venv/bin/python 2)" != "$python" ]; then
             say "replacing the .venv of another interpreter"
             rm -rf .venv.old
@@ -153,8 +166,10 @@ prepare() { # [GROUP...]: installs their packages, and this checkout with their 
         done
         [ -z "$(cat .venv/ready-* 2>/dev/null)" ] || export RAFTCLUSTER_BUILD=no
         "$python" -m venv .venv
-        install_locked .venv --editable ".[$extras]"
-        for stamp in $(stamps "$extras"); do echo "$state" >"$stamp"; done
+        # shellcheck disable=SC2086
+        requirements .venv $dependency_groups >.venv/requirements.txt
+        install_locked .venv --editable ".[$extras]" --requirement .venv/requirements.txt
+        for stamp in $(stamps "$names"); do echo "$state" >"$stamp"; done
         trap - EXIT
         rm -rf .venv.old
     ) 9>.venv.lock

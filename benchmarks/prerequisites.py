@@ -9,6 +9,7 @@ import os
 import shlex
 import shutil
 import sys
+import tomllib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from importlib.util import find_spec
@@ -38,7 +39,7 @@ class Need:
 
 @dataclass(frozen=True)
 class Module:
-    """A Python module of the extra `bench`."""
+    """A Python module of the dependency group `bench`."""
 
     name: str
 
@@ -70,7 +71,9 @@ def require(prerequisites: Iterable[Prerequisite]) -> None:
     if packages := sorted({each.package for each in missing if isinstance(each, Need)}):
         lines.append(f"  sudo apt-get install --no-install-recommends {' '.join(packages)}")
     if any(isinstance(each, Module) for each in missing):
-        lines.append(f"  {shlex.join([sys.executable, '-m', 'pip', 'install', '-e', f'{ROOT}[bench]'])}")
+        # The group's requirements are spelled out, because Debian 12's pip has no --group.
+        group = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]["bench"]
+        lines.append(f"  {shlex.join([sys.executable, '-m', 'pip', 'install', '-e', str(ROOT), *group])}")
     lines.append(f"Or let `{shlex.join(['./run', 'bench', *sys.argv[1:]])}` install it.")
     lines.append(
         "`python -m benchmarks` without arguments needs none of this. Its options are --directory and --seconds."

@@ -30,6 +30,7 @@ def download(tmp_path):
     folder = tmp_path / "download"
     for name in ("benchmarks", "examples"):
         shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copy(ROOT / "pyproject.toml", folder)
     (tmp_path / "sitecustomize.py").write_text(f"import sys\nsys.modules.update(dict.fromkeys({ABSENT}))\n")
     return folder
 
@@ -114,7 +115,8 @@ def test_named_case_says_how_to_install_missing_modules(download):
     code, _, errors = run(download, "serve", "--rounds", "1")
     assert code == 3
     assert "psutil" in errors
-    assert f"pip install -e '{download}[bench]'" in errors
+    (command,) = (line for line in errors.splitlines() if f"pip install -e {download} " in line)
+    assert "psutil" in command
     assert "./run bench serve --rounds 1" in errors
 
 

@@ -18,6 +18,7 @@ case "$1 $2" in
     -I*) [ {rank} = 0 ] || printf '%s\\n' {rank} {path} 'of rank {rank}' ;;
     '-m venv') mkdir -p .venv/bin; touch .venv/pyvenv.cfg; [ -e .venv/bin/python ] || ln -s {path} .venv/bin/python ;;
     '-m pip') exit "${{PIP_STATUS:-0}}" ;;
+    '-m dependency_groups') echo "tools-of-$3"; exit "${{GROUPS_STATUS:-0}}" ;;
 esac
 """
 """A stand-in that installs nothing. Rank 0 is an interpreter that is too old."""
@@ -28,7 +29,7 @@ def prepare(folder: Path, on_path: int, system: int) -> None:
         (folder / name).write_text(INTERPRETER.format(rank=rank, path=folder / name))
         (folder / name).chmod(0o755)
     (folder / "constraints.txt").touch()
-    (folder / "packages.txt").write_text("python python3 +cli\ntest +test\ndocs +docs\n")
+    (folder / "packages.txt").write_text("python python3 +cli\ntest +test\ndocs @docs\n")
     (folder / ".ci").mkdir()
     for name in ("run", ".ci/install.sh"):
         (folder / name).write_text((ROOT / name).read_text().replace("/usr/bin/python3", str(folder / "system")))
@@ -67,6 +68,14 @@ def test_run_script_installs_extras_only_if_they_are_missing(tmp_path: Path) -> 
     assert "setting up .venv (cli,test)" in run(tmp_path, "simulate").stderr
     assert "setting up" not in run(tmp_path, "demo").stderr
     assert "setting up .venv (cli,docs)" in run(tmp_path, "docs").stderr
+
+
+def test_dependency_group_that_cannot_be_read_does_not_count_as_installed(tmp_path: Path) -> None:
+    prepare(tmp_path, 7, 8)
+    assert run(tmp_path, "docs", GROUPS_STATUS="1").returncode == 1
+    assert "setting up" in run(tmp_path, "docs").stderr
+    assert (tmp_path / ".venv/requirements.txt").read_text() == "tools-of-docs\n"
+    assert "setting up" not in run(tmp_path, "docs").stderr
 
 
 def test_existing_venv_is_preserved_if_rebuilding_it_fails(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Chromium, as fixtures. The extra `browser` is imported only when a test runs, so that any pytest can collect them."""
+"""Chromium, as fixtures. The group `browser` is imported only when a test runs, so that any pytest can collect them."""
 
 from __future__ import annotations
 

@@ -197,7 +197,7 @@ def test_help_desk_picture_for_the_docs_fits_the_size_limit(
     page.get_by_text("1 mail from likely spam bots").click()
     page.evaluate("scrollTo(0, 0)")  # Otherwise the sticky bars cover rows.
     picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
-    from PIL import Image  # It is of the extra `browser`, too.
+    from PIL import Image  # It is of the group `browser`, too.
 
     shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
     shot.quantize(256, Image.Quantize.MAXCOVERAGE).save(picture, optimize=True)

@@ -61,7 +61,7 @@ def test_hostile_mail_fits_the_page_and_can_be_released(browser, site, tmp_path,
 
 
 def test_picture_for_the_manual(browser, site, tmp_path):
-    from PIL import Image  # It is of the extra `browser`.
+    from PIL import Image  # It is of the group `browser`.
 
     for sender, subject in (
         ("Prize Office <win@lottery.example>", "You have won! Claim your prize today"),
