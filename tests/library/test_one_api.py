@@ -285,6 +285,7 @@ def differences(site, path: str, changed: dict) -> Iterator[str]:
             yield f"{path}({changed}) at the {kind}: {each!a:.600}, not {expected!a:.600}"
 
 
+@pytest.mark.nightly
 def test_every_call_has_the_result_and_the_errors_of_the_node(site):
     found = []
     for path in calls_of(site.node):
