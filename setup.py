@@ -76,7 +76,7 @@ extension = Extension(
     [],
     define_macros=[("Py_LIMITED_API", "0x030B0000")],  # One build serves Python 3.11 and every later version.
     py_limited_api=True,
-    extra_compile_args=["-g0", "-Wno-unused-const-variable", "-Werror=implicit-function-declaration"],
+    extra_compile_args=["-g0", "-fno-plt", "-Wno-unused-const-variable", "-Werror=implicit-function-declaration"],
     optional=True,
 )
 options = {"build_ext": {"force": True}, "bdist_wheel": {"py_limited_api": "cp311"}}

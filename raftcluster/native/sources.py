@@ -12,7 +12,9 @@ from typing import Final
 
 MODULES: Final = (
     "raftcluster.mail.greylist.machine.checks",
+    "raftcluster.mail.greylist.machine.keys",
     "raftcluster.mail.greylist.machine.standing",
+    "raftcluster.mail.greylist.packing",
     "raftcluster.storage.lookup",
 )
 """The compiled modules. They share one file, in which Python finds each by the last part of its name."""

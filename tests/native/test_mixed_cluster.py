@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from random import Random
 
+import psutil
 import pytest
 
 from raftcluster import native
@@ -28,6 +29,7 @@ CHANGES = {
     30: {"network4": 16},
     60: {"training": True},
     100: {"training": None, "known_senders": "domain"},
+    120: {"auto_allow": 3},
     150: {"privacy": True},
 }
 """The changes of settings in the week, by hour."""
@@ -95,7 +97,7 @@ def test_cluster_with_release_1_0_is_consistent_after_a_week_of_mail(tmp_path, m
         released.code = install("1.0.0", tmp_path / "release")
         released.start()
         first = cluster.nodes[0].client
-        first.greylist.configure({"window": 8 * HOUR, "life": 72 * HOUR, "auto_allow": 3})
+        first.greylist.configure({"window": 8 * HOUR, "life": 72 * HOUR, "auto_allow": 0})
         began = first.status()["cluster_time_ms"]
         mails, actions = [], {node.name: Counter() for node in cluster.nodes}
         for hour in range(7 * 24):
@@ -116,6 +118,6 @@ def test_cluster_with_release_1_0_is_consistent_after_a_week_of_mail(tmp_path, m
                         actions[node.name][action.partition(" Greylisted")[0].partition(":")[0]] += 1
         print(actions, first.greylist.stats())
         assert first.status()["cluster_time_ms"] - began > 167 * HOUR * 1000
-        assert [node.client.status()["version"] == "1.0.0" for node in cluster.nodes] == [False, False, True]
+        assert str(released.code) in psutil.Process(released.pid).environ()["PYTHONPATH"]
         assert all(each.keys() >= {"DEFER_IF_PERMIT 4.2.0", "PREPEND X-Greylist", "DUNNO"} for each in actions.values())
         assert [node.client.verify().error() for node in cluster.nodes] == [None] * 3

@@ -1,10 +1,13 @@
-"""Builds the state machine command for a mail: its triplet, and the aliases that lead to related triplets."""
+"""Builds the state machine command for a mail: its triplet, and the aliases that lead to related triplets.
+
+Cython compiles this module with the C types in `packing.pxd`. See `raftcluster.native` before you change it.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster.mail.greylist.dns.nameservers import packed_address
 from raftcluster.mail.greylist.envelope.addresses import (
@@ -15,6 +18,7 @@ from raftcluster.mail.greylist.envelope.addresses import (
     simple_sender,
 )
 from raftcluster.mail.greylist.envelope.client_names import depends_on_address, must_wait_longer, pool_of
+from raftcluster.mail.greylist.findings import Findings
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, VOUCHED
 from raftcluster.mail.greylist.machine.check import (
     ACCESS_LINE,
@@ -27,14 +31,8 @@ from raftcluster.mail.greylist.machine.check import (
     Mail,
 )
 from raftcluster.mail.greylist.machine.clients import client_key
-from raftcluster.mail.greylist.machine.rules import (
-    ANY_NETWORK,
-    key_of,
-    network_of,
-    network_of_packed,
-    normal_sender,
-    pack_triplet,
-)
+from raftcluster.mail.greylist.machine.keys import key_of, network_of_packed, pack_triplet
+from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, network_of, normal_sender
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.memo import Memo
 
@@ -46,31 +44,12 @@ Allow = Callable[[bytes], bool]
 _Host = tuple[bytes, bool]
 """The pool of a client's name, and whether that name has to wait for `access_line_delay`."""
 
+_pack_head = HEAD.pack
+_join_lines = b"\n".join
 _NO_HOST: Final[_Host] = (b"", False)
+_BYTES = [number.to_bytes() for number in range(256)]
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _NUMBERED: Final = re.compile(rb"(?![^.]*--)(?:[^.0]*+0++){3}")
-
-
-class Findings(NamedTuple):
-    """What this node has learned about a mail beyond its envelope."""
-
-    pool: str = ""
-    """The domain whose SPF record lists the client. Any host of that domain may retry the mail."""
-    must_wait: bool = False
-    """Whether the triplet has to wait even if its client is auto-allowed or its sender is known."""
-    request_id: bytes | None = None
-    """The request id for a resubmitted check, if any. It replaces the id derived from the mail."""
-    is_repetition: bool = False
-    """Whether the mail already had a verdict, and is being rechecked because DNS has answered."""
-    is_vouched: bool = False
-    """Whether SPF exempts the rechecked mail, so that its triplet passes."""
-    is_authentic: bool = False
-    """Whether the rechecked mail passed SPF, and may therefore match a correspondent despite a suspicious name."""
-    is_spf_open: bool = False
-    """Whether DNS must be queried if the mail is deferred."""
-
-
-NO_FINDINGS: Final = Findings()
 
 
 class CheckPacker:
@@ -85,7 +64,17 @@ class CheckPacker:
         self.current = current
         self._node_id = node_id.encode()
         self._node = node
-        self._settings = settings
+        self._revision = current.revision
+        self._prefix4 = settings.network4
+        self._prefix6 = settings.network6
+        self._has_former_widths = bool(current.former_widths)
+        self._has_aliases = current.has_aliases
+        self._has_auto_allow = current.auto_allow > 0
+        self._has_privacy = settings.privacy
+        self._has_pools = settings.pools
+        self._has_correspondents = settings.correspondents
+        self._knows_senders = settings.known_senders != "none"
+        self._knows_domains = settings.known_senders == "domain"
 
     def pack(
         self, mails: Sequence[Mail], findings: Sequence[Findings], allow: Allow | None
@@ -97,7 +86,8 @@ class CheckPacker:
         """
         commands = []
         request_ids = []
-        for mail, found in zip(mails, findings, strict=True):
+        for at, mail in enumerate(mails):
+            found = findings[at]
             commands.append(self.command(mail, found, allow))
             request_ids.append(found.request_id or (self.first_request_id(mail) if mail.instance else None))
         return commands, request_ids
@@ -112,7 +102,7 @@ class CheckPacker:
 
     def networks(self, client: str) -> list[bytes]:
         """Return the distinct networks of a client under the current and the former prefix lengths."""
-        widths = ((self._settings.network4, self._settings.network6), *self.current.former_widths)
+        widths = ((self._prefix4, self._prefix6), *self.current.former_widths)
         return list(dict.fromkeys([_network(client, four, six) for four, six in widths]))
 
     def network(self, client: str, allow: Allow | None) -> tuple[bytes, bool]:
@@ -120,9 +110,9 @@ class CheckPacker:
 
         That is the first of the `networks` that is allowed, or else the one under the current prefix length.
         """
-        network = _network(client, self._settings.network4, self._settings.network6)
-        if allow is not None and self.current.auto_allow:
-            for each in self.networks(client) if self.current.former_widths else (network,):
+        network = _network(client, self._prefix4, self._prefix6)
+        if allow is not None and self._has_auto_allow:
+            for each in self.networks(client) if self._has_former_widths else (network,):
                 if allow(each):
                     return each, True
         return network, False
@@ -135,8 +125,6 @@ class CheckPacker:
         """
         client, name, given, to, _, _, _, _, _ = mail
         spf_pool, must_wait, _, is_repetition, is_vouched, is_authentic, _ = findings
-        current = self.current
-        settings = self._settings
         # A bytearray is unhashable.
         recipient, in_ascii, domain, mailbox, has_spellings = _RECIPIENTS[to if isinstance(to, str) else b"" + to]
         simple = simple_sender(given)
@@ -145,46 +133,46 @@ class CheckPacker:
         flags = (0 if sender else NULL_SENDER) | (CLIENT if is_allowed else 0)
         rest = pack_triplet(network, sender, recipient)
         key = key_of(rest)
-        if settings.privacy:
+        if self._has_privacy:
             flags |= HASHED
             rest = client_key(network)
-        if not current.has_aliases:
-            return HEAD.pack(current.revision, key, self._node, flags) + rest
+        if not self._has_aliases:
+            return _pack_head(self._revision, key, self._node, flags) + rest
 
         aliases = b""
-        if current.former_widths:
+        if self._has_former_widths:
             for each in self.networks(client):
                 if each != network:
                     aliases += FORMER + key_of(pack_triplet(each, sender, recipient))
-        pool, is_access_line = (_HOSTS[name] or _host(name, client)) if name else _NO_HOST
+        pool, is_access_line = _host_of(name, client) if name else _NO_HOST
         # Bots have the name `unknown`, or a generic name. A missing name only means that the caller does not know it.
-        may_pass = sender and not must_wait and (pool or spf_pool or not name)
+        may_pass = bool(sender and not must_wait and (pool or spf_pool or not name))
         plain = service = sender
         if not simple:
             plain = plain_sender(given, sender)
             service = service_of(plain) if may_pass else plain
             has_spellings = has_spellings or plain != sender or plain.count(b"xn--") > 0
-        if settings.known_senders == "domain":
+        if self._knows_domains:
             service = service.rpartition(b"@")[2]
-        clients = [pool if pool and settings.pools else network]
+        clients = [pool if pool and self._has_pools else network]
         if spf_pool:
-            if settings.pools:
+            if self._has_pools:
                 clients.append(SPF_POOL + spf_pool.encode("utf-8", "replace"))
             if is_vouched:
                 aliases += VOUCHED + key
         for each in clients:
             if has_spellings or each is not network:
-                aliases += ATTEMPT + key_of(b"\n".join((ATTEMPT, each, plain, in_ascii)))
-            if may_pass and settings.known_senders != "none":
-                aliases += SENDER + key_of(b"\n".join((SENDER, each, service, domain)))
-        if (may_pass or is_authentic) and settings.correspondents:
+                aliases += ATTEMPT + key_of(_join_lines((ATTEMPT, each, plain, in_ascii)))
+            if may_pass and self._knows_senders:
+                aliases += SENDER + key_of(_join_lines((SENDER, each, service, domain)))
+        if (may_pass or is_authentic) and self._has_correspondents:
             aliases += CORRESPONDENT + key_of(pack_triplet(ANY_NETWORK, plain, mailbox))
         if aliases or is_access_line:
             flags |= ALIASED | (ACCESS_LINE if is_access_line else 0)
             if is_repetition and (spf_pool or is_authentic):
                 flags |= REPEATED
-            rest += aliases + len(aliases).to_bytes()
-        return HEAD.pack(current.revision, key, self._node, flags) + rest
+            rest += aliases + _BYTES[len(aliases)]
+        return _pack_head(self._revision, key, self._node, flags) + rest
 
 
 def derive_id(*parts: bytes) -> bytes:
@@ -217,17 +205,22 @@ def _host_by_shape(shape: bytes) -> _Host | None:
 
 
 def _host_by_name(name: str) -> _Host | None:
-    """Return what a name says about its client, or None if that depends on the client's address.
+    """Return what a name says about its client, or None if that depends on the client's address."""
+    return None if depends_on_address(name) else _host(name, "")
 
-    A provider generates countless names such as `host-1-2-3.example.net`, but they have few *shapes*, which have 0
-    for each digit of the first label. `client_names` treats all digits alike, except in public suffixes. The only
-    ones of those that begin with three numbers are in Punycode, so a label with two hyphens in a row has no shape.
+
+def _host_of(name: str, client: str) -> _Host:
+    """Return what a name says about its client, from a cache if possible.
+
+    A provider generates countless names such as `host-1-2-3.example.net`, but they have few *shapes*, which have 0 for
+    each digit of the first label. `client_names` treats all digits alike, except in public suffixes. The only ones of
+    those that begin with three numbers are in Punycode, so a label with two hyphens in a row has no shape.
     """
-    if name.isascii():
+    if name not in _HOSTS and name.isascii():
         label, dot, rest = name.encode().partition(b".")
         if host := _SHAPES[label.translate(_DIGITS_TO_ZERO) + dot + rest]:
             return host
-    return None if depends_on_address(name) else _host(name, "")
+    return _HOSTS[name] or _host(name, client)
 
 
 _RECIPIENTS: Final = Memo[str | bytes, RecipientForms](recipient_forms)

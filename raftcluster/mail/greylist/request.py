@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from raftcluster.mail.greylist.envelope.client_names import pool_of
+from raftcluster.mail.greylist.findings import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.machine.check import ACCESS_LINE, FLAGS_AT, KEY_AT, Mail, aliases_in
 from raftcluster.mail.greylist.machine.rules import normal_recipient, normal_sender, pack_triplet
 from raftcluster.mail.greylist.machine.settings import SettingsRevision, Waits
-from raftcluster.mail.greylist.packing import NO_FINDINGS, Allow, CheckPacker, Findings, derive_id
+from raftcluster.mail.greylist.packing import Allow, CheckPacker, derive_id
 
 
 class CheckRequest:

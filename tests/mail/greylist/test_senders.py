@@ -14,12 +14,12 @@ from raftcluster.codec import pack
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.findings import Findings
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.check import CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision, access_line_waits_of, waits_of
-from raftcluster.mail.greylist.packing import Findings
 from raftcluster.mail.greylist.request import CheckRequest
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows

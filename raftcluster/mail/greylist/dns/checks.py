@@ -14,10 +14,10 @@ from raftcluster.mail.greylist.dns.nameservers import Nameservers, client_addres
 from raftcluster.mail.greylist.dns.rules import is_exempt, may_be_correspondent, spf_pool
 from raftcluster.mail.greylist.dns.service import Lookups
 from raftcluster.mail.greylist.envelope.idn import to_ascii_domain
+from raftcluster.mail.greylist.findings import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
-from raftcluster.mail.greylist.packing import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.text import cut
 

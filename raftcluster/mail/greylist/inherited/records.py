@@ -23,6 +23,7 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import forks
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import reasons
+from raftcluster.mail.greylist.findings import Findings
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting
 from raftcluster.mail.greylist.machine.check import KEY_AT, Mail
 from raftcluster.mail.greylist.machine.machine import NAME, read_record, read_settings
@@ -30,7 +31,6 @@ from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import PASS, pack_triplet
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
-from raftcluster.mail.greylist.packing import Findings
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.verdict import Verdict
 

@@ -9,7 +9,3 @@ Invariants:
 3. While `privacy` is on, no address or network is added to any table. Turning it on does not erase those that are
    already stored.
 """
-
-from raftcluster import native
-
-native.use_compiled_modules()

@@ -63,7 +63,7 @@ class ClientRecord(NamedTuple):
 
     @classmethod
     def unpack(cls, row: bytes) -> ClientRecord:
-        return cls._make((*_CLIENT.unpack_from(row), row[_CLIENT.size :]))
+        return tuple.__new__(cls, (*_CLIENT.unpack_from(row), row[_CLIENT.size :]))  # As in `Record.unpack`.
 
     def is_allowed(self, time: int, needed: int) -> bool:
         """Return True if the client's mail skips the wait. `needed` is the setting `auto_allow`."""
@@ -71,7 +71,10 @@ class ClientRecord(NamedTuple):
 
     def count_served(self, time: int, life: int) -> ClientRecord:
         """Return the record updated for one more mail that passed because the client is allowed."""
-        return self._replace(last=time, expires=max(self.expires, time + life), served=self.served + 1)
+        _, expires, counted, sequence, passes, served, network = self  # `_replace` takes four times as long.
+        return tuple.__new__(
+            ClientRecord, (time, max(expires, time + life), counted, sequence, passes, served + 1, network)
+        )
 
 
 def count_pass(old: ClientRecord | None, network: bytes, time: int, life: int) -> ClientRecord | None:

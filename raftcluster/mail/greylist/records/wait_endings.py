@@ -47,6 +47,7 @@ from raftcluster.mail.greylist.dns.checks import DnsChecks, spf_sender
 from raftcluster.mail.greylist.dns.rules import SPF_FAILURES, spf_pool
 from raftcluster.mail.greylist.exempt.built_in import is_provider, suspicion
 from raftcluster.mail.greylist.exempt.exemption import ending_of
+from raftcluster.mail.greylist.findings import Findings
 from raftcluster.mail.greylist.hashable import hashable_mail
 from raftcluster.mail.greylist.lists.indexer import ListIndexer
 from raftcluster.mail.greylist.machine.aliases import ALIAS, ALIASES, ATTEMPT, FORMER
@@ -57,7 +58,6 @@ from raftcluster.mail.greylist.machine.machine import NAME, read_record
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import PASS, key_of, pack_triplet
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
-from raftcluster.mail.greylist.packing import Findings
 from raftcluster.mail.greylist.records.wait_states import ends_with_deferral, with_ended_wait
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.settings.known import KnownSettings

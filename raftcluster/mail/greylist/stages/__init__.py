@@ -41,7 +41,7 @@ Terms used in these files:
 * A *pool* is a domain whose hosts count as one client, so that any of them may retry a mail.
 * An *alias* is an additional key by which a command finds a record, such as the key of its pool. Commands have no
   aliases until all members support them, as reported by `has_aliases`.
-* *Findings* are what the node has found out about a mail, and puts into its command. See `packing.Findings`.
+* *Findings* are what the node has found out about a mail, and puts into its command. See `findings.Findings`.
 * The *tick thread* runs Raft and applies the commands. It must never block.
 * A `deadline` is a duration in seconds, and an `end` is the `time.monotonic()` value at which it expires.
 """

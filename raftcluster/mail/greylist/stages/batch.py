@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol, TypeVar
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.mail.greylist.findings import Findings
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
-from raftcluster.mail.greylist.packing import Findings
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.verdict import Verdict
 

@@ -12,10 +12,10 @@ from collections import OrderedDict, deque
 from collections.abc import Sequence
 from typing import Final
 
+from raftcluster.mail.greylist.findings import NO_FINDINGS
 from raftcluster.mail.greylist.hashable import hashable_mail
 from raftcluster.mail.greylist.machine.check import KEY_AT, Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
-from raftcluster.mail.greylist.packing import NO_FINDINGS
 from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.stages.answer_sheet import Answer
 from raftcluster.mail.greylist.stages.batch import MailBatch

@@ -39,9 +39,9 @@ from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts, DnsQuestion
 from raftcluster.mail.greylist.dns.rules import is_exempt, may_be_correspondent, objection, spf_pool
 from raftcluster.mail.greylist.dns.service import OnFacts
+from raftcluster.mail.greylist.findings import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
-from raftcluster.mail.greylist.packing import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.reasons import CORRESPONDENT, EARLY, NEW, SPF
 from raftcluster.mail.greylist.request import next_request_id
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
