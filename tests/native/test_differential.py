@@ -11,7 +11,7 @@ import pytest
 
 from raftcluster import native
 from raftcluster.native.sources import MODULES, source_files
-from tests.released.releases import environment, install
+from tests.released.releases import environment, extract, install
 from tests.support import checkout
 from tests.support.helpers import SEED
 
@@ -60,6 +60,7 @@ def outcomes(lines):
 def release(make_once):
     def build(folder):
         install("1.0.0", folder)
+        extract("1.0.0", folder, "tests/support")  # Its helpers know where that release keeps its state machines.
         shutil.copytree(checkout.ROOT / "tests/native", folder / "tests/native", dirs_exist_ok=True)
 
     return make_once("release-with-scenarios", build)

@@ -36,6 +36,7 @@ CLIENTS_MAX: Final = 100_000
 _CLIENT: Final = Struct(">QQQQHQ")
 _COUNTS: Final = Struct(">QQQ")
 _KEYS_KEPT: Final = 16_384
+_new_hash: Final = blake2b(digest_size=KEY_BYTES, person=b"client").copy  # As in `keys.key_of`.
 
 
 class ClientRecord(NamedTuple):
@@ -95,7 +96,9 @@ def join(one: ClientRecord, other: ClientRecord) -> ClientRecord:
 @lru_cache(maxsize=_KEYS_KEPT)
 def client_key(network: bytes) -> bytes:
     """Return the key of a client network, which differs from the key of every triplet."""
-    return blake2b(network, digest_size=KEY_BYTES, person=b"client").digest()
+    hashed = _new_hash()
+    hashed.update(network)
+    return hashed.digest()
 
 
 def count(tables: Tables, key: bytes, network: bytes, time: int, life: int, needed: int) -> int | None:
