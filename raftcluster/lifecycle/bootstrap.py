@@ -19,7 +19,6 @@ from raftcluster.hosts.remote.facts import realm_of
 from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.arguments import is_address, plain_name, to_address
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import is_dir
@@ -28,6 +27,7 @@ from raftcluster.lifecycle import keeping_data
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.machine import StateMachine
 from raftcluster.membership import certs
 from raftcluster.membership.certs import CertificateReport

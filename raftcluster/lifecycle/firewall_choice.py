@@ -9,8 +9,8 @@ from typing import Final
 
 from raftcluster.errors import Refusal
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.lifecycle.bootstrap import firewall_record, wants_firewall
+from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.membership.joining.node_record import firewall_fields
 from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.storage.directory import DataDirectory

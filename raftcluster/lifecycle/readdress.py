@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 from raftcluster.internal.arguments import to_address
-from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.lifecycle.bootstrap import firewall_record, wants_firewall
+from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.membership.changes.address_change import is_wildcard, listening_for
 from raftcluster.membership.joining.node_record import firewall_fields
 from raftcluster.membership.state.tables import check_address

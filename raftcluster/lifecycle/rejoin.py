@@ -39,7 +39,6 @@ from raftcluster.errors import (
 )
 from raftcluster.internal.arguments import plain_name, to_address
 from raftcluster.internal.error_classes import REFUSALS, try_again
-from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.internal.reporting.steps import Step
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
@@ -50,6 +49,7 @@ from raftcluster.lifecycle.bootstrap import make_offer, wants_firewall
 from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.join import FormerMember, join

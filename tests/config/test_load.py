@@ -61,7 +61,7 @@ def config(request: pytest.FixtureRequest, node: LocalNode, server: WorkerServer
 
 
 def _versions(config: Any) -> list[int]:
-    return [each["version"] for each in config.schemas()]
+    return [each.version for each in config.schemas()]
 
 
 def test_load_registers_the_type_for_all_processes(config: Any, other: Worker) -> None:

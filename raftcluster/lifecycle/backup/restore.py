@@ -31,7 +31,6 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.reporting.progress_log import log_progress
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, path_within
 from raftcluster.internal.system.launcher import Launcher, lock_holder, reuse_command
@@ -46,6 +45,7 @@ from raftcluster.lifecycle.bootstrap import check_volume, firewall_record, own_a
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.own_name import name_among
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.creation import first_generation
 from raftcluster.membership.joining.node_record import cluster_fields, own_fields

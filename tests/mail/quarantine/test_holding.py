@@ -174,7 +174,7 @@ def test_failed_release_prints_a_helpful_error(host: Host, monkeypatch: pytest.M
     assert done.returncode == OutcomeUnknown.exit_code
     assert "its log" in done.stderr
     monkeypatch.setattr(
-        "raftcluster.calls.node_client.NodeClient.call", failing(OutcomeUnknown("late", remedy="see status"))
+        "raftcluster.calls.node_client.NodeClient.request", failing(OutcomeUnknown("late", remedy="see status"))
     )
     assert f"quarantine show {ident}" in run(host.path, "quarantine", "release", ident, "2").stderr
 
