@@ -52,6 +52,7 @@ HOOKS = {f"raftcluster.internal.pyinstaller_hooks.hook-{package}" for package in
 ADAPTER = "raftcluster.consensus.pysyncobj_adapter"
 BY_NAME = (
     "raftcluster.internal.lazy",
+    "raftcluster.native",
     "raftcluster.lifecycle.app_module",
     "raftcluster.cli.command_table",
     "raftcluster.hosts.installation.own_wheel",
