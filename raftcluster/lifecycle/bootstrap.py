@@ -25,6 +25,7 @@ from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.lifecycle import keeping_data
 from raftcluster.lifecycle.app import expands_app
+from raftcluster.lifecycle.backup.offline import REJOIN
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.progress_log import log_progress
@@ -231,7 +232,11 @@ def existing_node(
         StorageFailed: The file that describes the node is damaged.
     """
     file = Path(path, "node.json")
-    node = read_object(file) if is_dir(file.parent) else None
+    if not is_dir(file.parent):
+        return None
+    node = read_object(file)
+    if node is None:  # While a member is being exchanged, that file is missing, but the directory is not free.
+        node = (read_object(Path(path, REJOIN)) or {}).get("node")
     if node is None or is_marked(path):
         return None
     check_node(node, file)

@@ -6,7 +6,8 @@
     4 merge     Once the new member runs, it proposes the parts to its cluster. See `node.merger`.
 
 Until step 3, the old node can be started as if nothing had happened. It may then accept more mail, so each attempt
-saves the state again. Whatever can be refused is refused before step 2, which uses up the invitation.
+saves the state again. Whatever can be refused is refused before step 2, which uses up the invitation. If step 3 is
+interrupted, the node's next start completes it.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ def has_former_node(path: Path, token_id: str | None = None) -> bool:
 def join(path: Path, program: Program, product: str, token_id: str, ask: Callable[[Path, Check], Joined]) -> Joined:
     """Replace the cluster of one in `path` with the member that `ask` creates in the directory that it is given."""
     with DataDirectory.open(path) as directory:
-        if not _is_decided(directory):
+        if not _is_decided(path):
             old = _standalone_node(directory, product)
             new = exchange.staging_folder(directory, old) / "new"
             if has_former_node(new, token_id):  # An interrupted call has joined with another token.
@@ -115,7 +116,7 @@ def import_bundle(path: Path, folder: str | os.PathLike[str], program: Program) 
 
 def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program: Program) -> Joined:
     with DataDirectory.open(path) as directory:
-        if not _is_decided(directory):
+        if not _is_decided(path):
             old = _standalone_node(directory, None)
             new = exchange.staging_folder(directory, old) / "new"
             with _saved(directory, old, program) as check:
@@ -126,8 +127,16 @@ def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program:
         return _finish(directory)
 
 
-def _is_decided(directory: DataDirectory) -> bool:
-    return (read_object(directory.path / REJOIN) or {}).get(exchange.KEEPS_DATA) is True
+def finish(path: Path) -> None:
+    """If a join was interrupted in step 3, complete it. That needs neither the token nor the cluster."""
+    if _is_decided(path):
+        with as_owner(), DataDirectory.open(path) as directory:
+            if _is_decided(path):
+                _finish(directory)
+
+
+def _is_decided(path: Path) -> bool:
+    return is_dir(path) and (read_object(path / REJOIN) or {}).get(exchange.KEEPS_DATA) is True
 
 
 def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str, Any]:

@@ -383,6 +383,20 @@ def test_join_survives_a_kill_at_each_failpoint(tmp_path, start, smtp, failpoint
     assert count > 1
 
 
+@pytest.mark.parametrize("count", [1, 8])
+def test_start_finishes_a_join_that_was_killed_during_the_exchange(cluster, host, start, smtp, count):
+    with start(host) as node:
+        held = {hold(node, each): each for each in [message("before")]}
+    repeat, was_killed = interrupted(cluster, host, f"{MOVE}:{count}", by_files=False)
+    assert was_killed
+    assert raftcluster.existing_node(host) is not None
+    with start(host) as node:
+        assert node.cluster_id == cluster.cluster_id
+        eventually(lambda: not is_merging(host))
+        assert_released_once(cluster, smtp, held)
+    assert Path(repeat().backup).is_file()
+
+
 def interrupted(cluster: Node, host: Path, failpoint: str, by_files: bool):
     """Join in a process with a failpoint. Return a function that repeats the call, and whether the process died."""
     request, bundle = host.with_name("request"), host.with_name("bundle")

@@ -262,7 +262,7 @@ def check_finished(path: Path) -> None:
         raise StorageRefusal(
             f"a join with --keep-data was started in {path} but did not finish",
             subject=str(path),
-            remedy="run the same `raftcluster join` or `raftcluster certs import` again",
+            remedy="start the node, or run the same `raftcluster join` or `raftcluster certs import` again",
         )
     commands = {LEAVE: "destroy --this-host --keep-data", RESTORE: "restore", RECOVER: "recover", REJOIN: "rejoin"}
     for file, verb in commands.items():
