@@ -276,6 +276,7 @@ class QuarantineStatus(TypedDict):
     """The state of this host's quarantine: its receive and release addresses, size, limit and message copies."""
 
     address: str
+    """Empty if the node has no LMTP port."""
     release: str
     size: int
     limit: int

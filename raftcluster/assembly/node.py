@@ -81,8 +81,11 @@ class NodeSettings(TypedDict, total=False):
 
     The default is $RAFTCLUSTER_NAMESERVERS, or else `system`.
     """
-    quarantine: str | tuple[str, int] | None
-    """The loopback address at which the node accepts mail for its quarantine by LMTP; see docs/mail/quarantine.md."""
+    quarantine: str | tuple[str, int] | bool | None
+    """The loopback address at which the node accepts mail for its quarantine by LMTP; see docs/mail/quarantine.md.
+
+    With True, the node opens no such port, and stores the messages that the program passes to `quarantine.hold`.
+    """
     release: str | tuple[str, int]
     """The SMTP server that receives released mail."""
     quarantine_size: int
@@ -120,7 +123,7 @@ class Node(CoreNode):
         alarm_command: str | None = None,
         roster: Roster | None = None,
         nameservers: str | Sequence[str] | None = None,
-        quarantine: str | tuple[str, int] | None = None,
+        quarantine: str | tuple[str, int] | bool | None = None,
         release: str | tuple[str, int] = defaults.RELEASE_ADDRESS,
         quarantine_size: int = defaults.QUARANTINE_BYTES,
         files: str | os.PathLike[str] | None = None,
@@ -131,7 +134,8 @@ class Node(CoreNode):
             from raftcluster.mail.extensions import MailExtensions
             from raftcluster.mail.quarantine.extension import HoldingSettings
 
-            holding = None if quarantine is None else HoldingSettings(quarantine, release, quarantine_size)
+            lmtp = None if isinstance(quarantine, bool) else quarantine
+            holding = None if quarantine in (None, False) else HoldingSettings(lmtp, release, quarantine_size)
             self._mail = MailExtensions(nameservers=nameservers, holding=holding, files=files)
             return list(self._mail)
 

@@ -54,7 +54,7 @@ class ProcessSettings(TypedDict, total=False):
     files: str | os.PathLike[str] | None
     roster: Roster | None
     nameservers: str | Sequence[str] | None
-    quarantine: str | tuple[str, int] | None
+    quarantine: str | tuple[str, int] | bool | None
     release: str | tuple[str, int]
     quarantine_size: int
 

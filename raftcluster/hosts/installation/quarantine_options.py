@@ -16,11 +16,11 @@ _PLAIN_WORDS: Final = re.compile(r"[A-Za-z0-9:.\[\] -]+")
 def quarantine_options(statuses: Iterable[Mapping[str, Any]]) -> str:
     """Return the `serve` options that reproduce the members' quarantine setup, choosing the largest size limit.
 
-    Only members that are not observers count. Returns "" if there is no such member, if one of them has no quarantine,
+    Only members that are not observers count. Returns "" if there is no such member, if one of them has no LMTP port,
     or if the options contain characters that are unsafe in a shell.
     """
     quarantines = [status.get("quarantine") for status in statuses if status["role"] != "observer"]
-    if not quarantines or not all(quarantines):
+    if not quarantines or not all(each and each["address"] for each in quarantines):
         return ""
     largest = max(filter(None, quarantines), key=lambda quarantine: quarantine["limit"])
     options = f"--quarantine {largest['address']} --release {largest['release']} --quarantine-size {largest['limit']}"

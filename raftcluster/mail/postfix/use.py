@@ -66,7 +66,7 @@ class PostfixUse:
         return cls(
             policy=status.get("policy", {}).get("address"),
             restriction=status.get("postfix_line"),
-            quarantine=quarantine.get("address"),
+            quarantine=quarantine.get("address") or None,
             release=quarantine.get("release", RELEASE),
             files=status.get("files", {}).get("folder"),
             has_no_quarantine=not quarantine,

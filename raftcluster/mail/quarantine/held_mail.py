@@ -76,10 +76,10 @@ class HeldMail:
         maillog: MailLog,
         folder: Path,
         size: int,
-        listen: str | Address,
+        listen: str | Address | None,
         release: str | Address,
     ) -> None:
-        """Create the components, and listen for LMTP at `listen`. The caller must start the `threads`.
+        """Create the components, and listen for LMTP at `listen`, if given. The caller must start the `threads`.
 
         Raises `Rejected`, `Refusal` and storage errors.
         """
@@ -88,7 +88,8 @@ class HeldMail:
         except ModuleNotFoundError as error:
             remedy = extra_remedy("quarantine")
             raise Refusal(f"the quarantine needs {error.name}", subject="quarantine", remedy=remedy) from error
-        listen, release = to_address(listen, "quarantine"), to_address(release, "release")
+        listen = None if listen is None else to_address(listen, "quarantine")
+        release = to_address(release, "release")
         if release == listen:
             raise invalid(
                 "release", sockets.text(release), "give Postfix's port for released mail, not the quarantine's"
@@ -176,7 +177,7 @@ class HeldMail:
         tally = self.copies.tally()
         return {
             "quarantine": {
-                "address": sockets.text(self.receiver.address),
+                "address": sockets.text(self.receiver.address) if self.receiver.address else "",
                 "release": sockets.text(self._release),
                 "size": self.store.size,
                 "limit": self.store.limit,

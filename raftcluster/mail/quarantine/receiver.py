@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import re
+import socket
 import sys
 import threading
 from collections import defaultdict
@@ -64,8 +65,10 @@ class LmtpReceiver:
     The constructor raises `Rejected`, `AddressInUse` or `MissingPrivilege` if it cannot listen on the address.
     """
 
-    def __init__(self, address: Address, hold: Hold, probe: Callable[[], None], folder: Path) -> None:
+    def __init__(self, address: Address | None, hold: Hold, probe: Callable[[], None], folder: Path) -> None:
         """Listen on `address`. Large messages are spooled to `folder` until it is their turn to be held.
+
+        Without an address, the server only runs its `job`, for a node that gets its messages through `hold`.
 
         `probe` must raise an error whenever `hold` would fail. After a failure, `probe` is called repeatedly until mail
         can be held again.
@@ -75,13 +78,9 @@ class LmtpReceiver:
         self._probe_holding = probe
         self._closing = threading.Lock()
         self._intake = Intake(folder, self._job)
-        found = sockets.addresses(address[0])
-        if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
-            text = f"{sockets.text(address)} is not a loopback address, and LMTP has no authentication"
-            raise Rejected(text, subject="quarantine", remedy=f"give 127.0.0.1:{address[1]}")
-        self._listener = sockets.listen(address, "--quarantine")
+        self._listener = None if address is None else _listen_on_loopback(address)
         self._hold = hold
-        self.address = sockets.bound(self._listener)
+        self.address = self._listener and sockets.bound(self._listener)
         self._loop = asyncio.SelectorEventLoop()
         self._stop = asyncio.Event()
 
@@ -105,7 +104,8 @@ class LmtpReceiver:
                 if self._thread.is_alive():
                     self._thread.join()
                 self._loop.close()
-                self._listener.close()
+                if self._listener is not None:
+                    self._listener.close()
                 self._job.close()
 
     def _probe(self) -> None:
@@ -121,20 +121,29 @@ class LmtpReceiver:
         deferrals = QuietLog(log)
         threads = ThreadPool(_HOLDING_THREADS, "raftcluster-holding")
         connections: dict[_Connection, None] = {}
-        server = await self._loop.create_server(
+        server = self._listener and await self._loop.create_server(
             lambda: _Connection(self._hold, intake, deferrals, threads, self._job, self._loop, connections),
             sock=self._listener,
         )
         loop_watch = self._loop.create_task(watch_loop(self._job))
         await self._stop.wait()
         loop_watch.cancel()
-        server.close()
+        if server is not None:
+            server.close()
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             await asyncio.sleep(0)  # Canceling a connection's task closes it, but only once the task has started.
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         threads.shutdown()
+
+
+def _listen_on_loopback(address: Address) -> socket.socket:
+    found = sockets.addresses(address[0])
+    if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
+        text = f"{sockets.text(address)} is not a loopback address, and LMTP has no authentication"
+        raise Rejected(text, subject="quarantine", remedy=f"give 127.0.0.1:{address[1]}")
+    return sockets.listen(address, "--quarantine")
 
 
 class _Connection(LMTP):
