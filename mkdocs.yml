@@ -105,6 +105,7 @@ nav:
       - python/leases.md
       - python/notifications.md
       - python/mail.md
+      - python/wizard.md
       - python/extensions.md
   - Background:
       - background/requirements.md

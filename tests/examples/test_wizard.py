@@ -1,0 +1,125 @@
+"""Products of examples/wizard go from standalone to a cluster and back, while mail, settings and triplets arrive."""
+
+from __future__ import annotations
+
+import json
+import re
+import smtplib
+import stat
+
+import psutil
+import pytest
+
+from tests.examples.wizard_site import SCRIPT, Site, ask
+from tests.lifecycle.crash_points import LEAVING, MERGED, MOVE, STEPS
+from tests.support import python_pages
+from tests.support.helpers import eventually, free_ports
+from tests.support.smtp_server import SmtpServer
+from tests.support.terminals import SECONDS, Terminals
+
+pytestmark = pytest.mark.slow
+
+JOINING = [
+    MERGED,
+    *(f"{MOVE}:{count}" for count in range(1, 16, 2)),
+    *(f"file.rename.before:{count}" for count in (1, 2, 4, 6, 8, 10, 12, 13, 14)),
+    *(f"file.rename.after:{count}" for count in (1, 3, 5, 7, 9, 11, 12, 13, 14)),
+]
+"""Three for each failpoint of leaving. tests/lifecycle/test_keeping_data.py tries every count, without traffic."""
+
+
+def test_commands_of_the_page_form_and_dismantle_a_cluster(tmp_path):
+    ports = iter(free_ports(4))
+    text = "\n".join(python_pages.blocks("wizard", "sh")).replace("examples/wizard/wizard.py", str(SCRIPT))
+    text = re.sub(r"\b(977|1003)\d\b", lambda _: str(next(ports)), text)
+    *runs, form, members, dismantle, history = filter(None, text.splitlines())
+    invite, join = form.split("|")
+    folders = mx1, mx2 = tmp_path / "mx1", tmp_path / "mx2"
+
+    with SmtpServer() as receiver, Terminals(tmp_path) as terminals:
+
+        def output(line, typed=None):
+            done = terminals.run(line, typed)
+            assert done.returncode == 0, done.stderr
+            return done.stdout
+
+        products = [terminals.start(f"{each} --release 127.0.0.1:{receiver.port}") for each in runs]
+        for folder, product, line in zip(folders, products, runs, strict=True):
+            eventually(lambda folder=folder, product=product: product.alive() and "result" in ask(folder, "members"))
+            assert stat.S_IMODE((folder / "wizard.sock").stat().st_mode) & 0o077 == 0
+            assert listening_addresses(product) == ["127.0.0.1"] * 2  # The node's port, and the one for mail.
+            with smtplib.SMTP("127.0.0.1", int(line.split()[-1]), "client.test", SECONDS) as client:
+                client.sendmail(f"{folder.name}@example.net", "postmaster@example.org", "Subject: Hi\r\n\r\nHello\r\n")
+        for mistake in (["join", "nonsense"], ["remove"], ["take", "members"], ["release", "nonsense"]):
+            assert "does not answer" not in ask(mx2, *mistake)["error"]
+
+        output(join, output(invite))
+        assert json.loads(output(members))["members"].keys() == {"mx1", "mx2"}
+        eventually(lambda: len(ask(mx1, "held").get("result", ())) == 2)
+        assert "working member" in ask(mx1, "standalone")["error"]
+
+        output(dismantle)
+        for folder in folders:
+            eventually(lambda folder=folder: ask(folder, "members").get("result", {}).get("last_end") == "destroyed")
+            ((message, sender),) = ask(folder, "held")["result"].items()
+            assert sender == f"{folder.name}@example.net"
+            assert ask(folder, "release", message) == {"result": None}
+        assert len(receiver.taken) == 2
+        past = json.loads(output(history))
+        assert {"invite", "join", "destroy"} <= {action for _, action, _ in past["changes"]}
+        assert {"cluster-destroyed", "cluster-left"} <= {each["event"] for each in past["events"]}
+
+        assert ask(mx1, "standalone") == {"result": None}
+        assert listening_addresses(products[0]) == ["127.0.0.1"] * 2
+        assert [each.stop(SECONDS) for each in products] == [0, 0]
+
+
+def listening_addresses(product):
+    main = psutil.Process(product.process.pid)
+    sockets = [each for process in (main, *main.children()) for each in process.net_connections("tcp")]
+    return [each.laddr.ip for each in sockets if each.status == psutil.CONN_LISTEN]
+
+
+@pytest.mark.nightly
+def test_three_hosts_form_a_cluster_leave_it_and_form_another(tmp_path):
+    with Site(tmp_path) as site:
+        mx1, mx2, mx3 = site.hosts
+        site.join(mx2, mx1)
+        site.join(mx3, mx1)
+        site.remove(mx3, mx1)
+        assert site.take(mx3, "members")["last_end"] == "removed"
+        site.dismantle(mx1)
+        site.join(mx2, mx3)
+        assert set(site.release_all().values()) == {1}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("missed", ["removal", "dismantling"])
+def test_no_mail_is_lost_with_a_host_down(tmp_path, missed):
+    with Site(tmp_path) as site:
+        mx1, mx2, mx3 = site.hosts
+        site.join(mx2, mx1)
+        site.join(mx3, mx1)
+        site.power_off(mx3)
+        if missed == "removal":
+            site.remove(mx3, mx1)
+            site.power_on(mx3)
+        site.dismantle(mx1)
+        if missed == "dismantling":
+            site.power_on(mx3)
+        site.join(mx2, mx3)
+        assert max(site.release_all().values()) <= 2  # The host that was down has kept its copies.
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("number", "failpoint"), list(enumerate([*STEPS, *LEAVING])))
+def test_kill_in_every_step_loses_and_duplicates_nothing(tmp_path, number, failpoint):
+    first, second, third = JOINING[number :: len(JOINING) // 3]
+    with Site(tmp_path) as site:
+        mx1, mx2, mx3 = site.hosts
+        site.join(mx2, mx1, kill=first)
+        site.join(mx3, mx1, kill=second)
+        site.remove(mx3, mx1, kill=failpoint if failpoint in LEAVING else "")
+        site.dismantle(mx1, victim=site.hosts[number % 2], kill=failpoint)
+        site.join(mx2, mx3, kill=third)
+        assert set(site.release_all().values()) == {1}

@@ -1,0 +1,326 @@
+"""Hosts that run examples/wizard under continuous traffic, and a model of where their data belongs."""
+
+from __future__ import annotations
+
+import os
+import re
+import runpy
+import smtplib
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+from raftcluster import Client, RaftclusterError, Worker
+from raftcluster.internal import failpoints
+from raftcluster.storage.unmerged import is_merging
+from tests.lifecycle.crash_points import MERGED
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import eventually, free_ports
+from tests.support.smtp_server import SmtpServer
+
+SCRIPT = ROOT / "examples/wizard/wizard.py"
+ask = runpy.run_path(str(SCRIPT))["ask"]
+
+SECONDS = 120.0
+PAUSE_SECONDS = 0.2
+"""The pause between two requests of a sender, which only limits the load."""
+LETTERS = str.maketrans("0123456789", "ghijklmnop")
+"""The greylist ignores the digits in a sender."""
+ARMABLE = f"""
+import runpy, threading
+from raftcluster.internal import failpoints
+
+def arm():
+    for line in open(0, closefd=False):
+        name, _, count = line.strip().partition(":")
+        failpoints.arm(name, int(count or 1))
+        print("armed", flush=True)
+
+threading.Thread(target=arm, daemon=True).start()
+runpy.run_path({str(SCRIPT)!r}, run_name="__main__")
+"""
+"""Runs the example, and arms each failpoint that it reads from its standard input."""
+
+
+class Product:
+    """One host. Like a service manager, it restarts a product that was killed at a failpoint."""
+
+    def __init__(self, folder: Path, number: int, release_port: int) -> None:
+        self.name = f"mx{number}"
+        self.folder = folder / self.name
+        self.directory = self.folder / "node"
+        self.ip = f"127.0.0.{10 + number}"
+        self.port, self.smtp_port = free_ports(2)
+        self.failpoint = ""
+        """The failpoint that is armed, and has not killed a process yet."""
+        self.is_down = False
+        self._release_port = release_port
+
+    def start(self, failpoint: str = "") -> None:
+        environment = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTCLUSTER_NAMESERVERS": "none"}
+        if failpoint:
+            environment[failpoints.VARIABLE] = failpoint
+        words = [str(self.folder), "run", self.name, f"{self.ip}:{self.port}", "--smtp", str(self.smtp_port)]
+        words += ["--release", f"127.0.0.1:{self._release_port}"]
+        log = self.folder.with_suffix(".log")
+        self.child = Child(self.name, [sys.executable, "-c", ARMABLE, *words], log, env=environment, pipes=True)
+        self.failpoint = failpoint
+        self.is_down = False
+
+    def arm(self, failpoint: str, *, in_node: bool) -> None:
+        """Arm a failpoint in the running product, or restart it with one that its node has, too."""
+        if in_node:
+            assert self.child.stop(SECONDS) == 0
+            self.start(failpoint)
+        else:
+            self.child.tell(failpoint)
+            assert self.child.line(SECONDS) == "armed"
+            self.failpoint = failpoint
+
+    def kill(self) -> None:
+        """Kill the product and its node, as a power failure would."""
+        if self.child.process.poll() is None:
+            for process in self.child.counters.children():
+                process.kill()
+        self.child.kill()
+        self.is_down = True
+
+    def supervise(self) -> None:
+        if not self.is_down and self.child.process.poll() is not None:
+            assert self.failpoint, f"{self.name} has ended:\n{self.child.tail()}"
+            self.child.stop()
+            self.start()
+
+
+class Fact(NamedTuple):
+    """An acknowledged setting or triplet, and the phases in which its request began and ended."""
+
+    kind: str
+    key: str
+    host: str
+    began: int
+    ended: int
+
+
+class Layout(NamedTuple):
+    """The clusters after a step."""
+
+    clusters: dict[str, frozenset[str]]
+    """For each host, the hosts that get its writes."""
+    joiner: str = ""
+
+
+class Site:
+    """Three standalone products. Each receives mail, settings and triplets until `release_all`.
+
+    In the phase 2n the site has the layout n, and in the phase 2n + 1 a step leads to the next one.
+    """
+
+    def __init__(self, folder: Path, size: int = 3) -> None:
+        self._running = ExitStack()
+        self._receiver = self._running.enter_context(SmtpServer())
+        self.hosts = [Product(folder, number + 1, self._receiver.port) for number in range(size)]
+        self._layouts = [Layout({each.name: frozenset([each.name]) for each in self.hosts})]
+        self._phase = 0
+        self._facts: list[Fact] = []
+        self._mail: list[Fact] = []
+        self._is_ending = threading.Event()
+        self._is_closed = threading.Event()
+        self._senders = [
+            threading.Thread(target=send, args=[host]) for host in self.hosts for send in (self._send_mail, self._write)
+        ]
+
+    def __enter__(self) -> Self:
+        with self._running as running:
+            for host in self.hosts:
+                host.start()
+                running.callback(host.kill)
+            for host in self.hosts:
+                self.take(host, "members")
+            for sender in self._senders:
+                sender.start()
+                running.callback(sender.join)
+            running.callback(self._is_ending.set)
+            running.callback(self._is_closed.set)
+            self._wait_for_traffic()
+            self._running = running.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._running.close()
+
+    # ---- Traffic
+
+    def _send_mail(self, host: Product) -> None:
+        """Send each message until it is acknowledged, as a mail server does."""
+        for number in count():
+            subject = f"{host.name}-{number}"
+            began = self._phase
+            while not self._is_accepted(host, subject):
+                if self._is_closed.wait(PAUSE_SECONDS):
+                    return
+            self._mail.append(Fact("mail", subject, host.name, began, self._phase))
+            if self._is_ending.wait(PAUSE_SECONDS):
+                return
+
+    def _is_accepted(self, host: Product, subject: str) -> bool:
+        with suppress(OSError), smtplib.SMTP("127.0.0.1", host.smtp_port, "client.test", SECONDS) as client:
+            client.sendmail("anna@example.net", "postmaster@example.org", f"Subject: {subject}\r\n\r\nHello\r\n")
+            return True
+        return False
+
+    def _write(self, host: Product) -> None:
+        with Worker(host.directory) as worker:
+            for number in count():
+                key = f"{host.name}{number}".translate(LETTERS)
+                began = self._phase
+                with suppress(RaftclusterError):
+                    worker.config.set(f"site/{key}", 1)
+                    self._facts.append(Fact("setting", f"site/{key}", host.name, began, self._phase))
+                began = self._phase
+                sender = f"{key}@example.net"
+                if not worker.greylist.check(client="192.0.2.1", sender=sender, recipient="ben@example.org").degraded:
+                    self._facts.append(Fact("triplet", sender, host.name, began, self._phase))
+                if self._is_ending.wait(PAUSE_SECONDS):
+                    return
+
+    def _wait_for_traffic(self) -> None:
+        wanted = {(kind, each.name) for kind in ("mail", "setting", "triplet") for each in self._up()}
+
+        def missing() -> set[tuple[str, str]]:
+            return wanted - {(each.kind, each.host) for each in self._facts + self._mail if each.began == self._phase}
+
+        self._wait(lambda: not missing(), "every host accepts mail, settings and triplets")
+
+    # ---- The administrator
+
+    def _up(self) -> list[Product]:
+        return [each for each in self.hosts if not each.is_down]
+
+    def _wait(self, condition, what: str) -> Any:
+        def supervised() -> Any:
+            for host in self.hosts:
+                host.supervise()
+            return condition()
+
+        return eventually(supervised, SECONDS, what)
+
+    def take(self, host: Product, *words: str) -> Any:
+        """Take a step of the wizard, and repeat it after an error."""
+        errors = {None}
+
+        def succeeded() -> Any:
+            answer = ask(host.folder, *words)
+            if answer.get("error") not in errors:
+                errors.add(answer["error"])
+                print(host.name, words[0], answer["error"])
+            return "result" in answer and answer
+
+        return self._wait(succeeded, f"{words[0]} succeeds on {host.name}")["result"]
+
+    def _has_settled(self, host: Product, cluster: frozenset[str]) -> bool:
+        members = ask(host.folder, "members").get("result", {}).get("members", {})
+        roles = {name: role for name, (role, *_) in members.items()}
+        return roles == dict.fromkeys(cluster, "voter") and not is_merging(host.directory)
+
+    @contextmanager
+    def _step(self, *clusters: set[str], joiner: str = "") -> Iterator[None]:
+        """Run a step that forms `clusters`, wait until it is complete, and check all data."""
+        self._phase += 1
+        yield
+        layout = self._layouts[-1].clusters | {name: frozenset(each) for each in clusters for name in each}
+        for host in self._up():
+            members = layout[host.name]
+            if not any(each.is_down for each in self.hosts) or len(members) == 1:
+                self._wait(lambda host=host, members=members: self._has_settled(host, members), f"{host.name} settles")
+        self._wait(lambda: not any(each.failpoint for each in self.hosts), "the failpoint is reached")
+        self._layouts.append(Layout(layout, joiner))
+        self._phase += 1
+        self._wait_for_traffic()
+        self._check_facts()
+
+    def _cluster_of(self, host: Product) -> set[str]:
+        return set(self._layouts[-1].clusters[host.name])
+
+    def join(self, host: Product, member: Product, kill: str = "") -> None:
+        with self._step({host.name, *self._cluster_of(member)}, joiner=host.name):
+            if kill:
+                host.arm(kill, in_node=kill == MERGED)
+            backup = self.take(host, "join", self.take(member, "invite", host.name, host.ip))
+            assert Path(backup).is_file()
+
+    def remove(self, host: Product, member: Product, kill: str = "") -> None:
+        with self._step(self._cluster_of(member) - {host.name}, {host.name}):
+            if kill:
+                host.arm(kill, in_node=False)
+            self.take(member, "remove", host.name)
+
+    def dismantle(self, member: Product, victim: Product | None = None, kill: str = "") -> None:
+        hosts = {*self._cluster_of(member), *(each.name for each in self.hosts if each.is_down)}
+        with self._step(*({each} for each in hosts)):
+            if victim:
+                victim.arm(kill, in_node=True)
+                self.take(victim, "held")
+                self._wait(lambda: self._has_settled(member, frozenset(hosts)), "all members vote")
+            self.take(member, "dismantle")
+
+    def power_off(self, host: Product) -> None:
+        with self._step(self._cluster_of(host) - {host.name}):
+            host.kill()
+
+    def power_on(self, host: Product) -> None:
+        """Start a host whose cluster has ended, or has removed it."""
+        with self._step({host.name}):
+            host.start()
+
+    # ---- The rules
+
+    def _holders(self, fact: Fact, layout: int) -> set[str]:
+        """Return the hosts that have `fact` now, if it was written in the layout with this number."""
+        holders = set(self._layouts[layout].clusters[fact.host])
+        for clusters, joiner in self._layouts[layout + 1 :]:
+            if joiner and fact.kind == "setting":  # The cluster's settings win, whereas triplets are merged.
+                holders.discard(joiner)
+            if joiner and holders & clusters[joiner]:
+                holders |= clusters[joiner]
+        return holders
+
+    def _check_facts(self) -> None:
+        """Check each setting and triplet on each host. One that was written during a step may follow either layout."""
+        facts = list(self._facts)
+        for host in self._up():
+            present = self._wait(lambda host=host: _read_keys(host), f"{host.name} can be read")
+            for fact in facts:
+                layouts = range(fact.began // 2, (fact.ended + 1) // 2 + 1)
+                allowed = {host.name in self._holders(fact, each) for each in layouts}
+                assert (fact.key in present) in allowed, f"{host.name} is wrong about {fact} in phase {self._phase}"
+
+    def release_all(self) -> Counter[str]:
+        """End the traffic, and release all mail. Return how often each acknowledged message has been delivered."""
+        self._is_ending.set()
+        self._wait(lambda: not any(each.is_alive() for each in self._senders), "the last messages are accepted")
+        for host in self.hosts:
+            for message in self.take(host, "held"):
+                self.take(host, "release", message)
+        received = Counter(re.findall(r"Subject: (\S+)", "".join(each.data.decode() for each in self._receiver.taken)))
+        assert received.keys() == {each.key for each in self._mail}
+        return received
+
+
+def _read_keys(host: Product) -> set[str]:
+    with suppress(RaftclusterError), Worker(host.directory) as worker:
+        keys = set(worker.config.keys("site/", consistency="linearizable"))
+        with Client(host.directory) as client:
+            after = ""
+            while True:
+                page = client.greylist.records.show(after=after, consistency="linearizable")
+                keys.update(each["sender"] for each in page["records"])
+                if not (after := page["next"]):
+                    return keys
+    return set()
