@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
+from raftcluster.errors import Refusal
+from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal.arguments import to_address
-from raftcluster.lifecycle.bootstrap import firewall_record, wants_firewall
+from raftcluster.lifecycle.bootstrap import firewall_record, is_loopback, wants_firewall
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.membership.changes.address_change import is_wildcard, listening_for
-from raftcluster.membership.joining.node_record import firewall_fields
+from raftcluster.membership.joining.node_record import NO_TABLE_YET, firewall_fields
 from raftcluster.membership.state.tables import check_address
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
@@ -24,7 +27,7 @@ def readdress(
 ) -> None:
     """Change the addresses of a stopped node. On its next start, the node uses them and notifies the cluster.
 
-    A node that leaves loopback gets its firewall table, unless that was turned off.
+    A node that leaves loopback gets its firewall table, unless that was turned off. One that returns loses it.
 
     Args:
         path: The node's data directory.
@@ -59,6 +62,10 @@ def readdress(
         changes = {"listen": list(new_listen), "advertise": list(new_advertise), "announce": announce}
         if not node.get("firewall"):
             changes |= firewall_fields(firewall_record(new_listen, wants_firewall(node), log_progress))
+        elif is_loopback(new_listen[0]) and not is_loopback(old_listen[0]):
+            with suppress(Refusal):  # The node then keeps the table, so that a later teardown still deletes it.
+                Nft().remove_table(node["node_id"], old_listen[1], before={})
+                changes |= firewall_fields(NO_TABLE_YET)
         directory.write_node({**node, **changes})
 
 

@@ -52,6 +52,19 @@ def test_directory_without_the_choice_gets_the_default_only_on_loopback(tmp_path
     assert stored(tmp_path)["firewall"] == has_table
 
 
+@pytest.mark.usefixtures("working_nft")
+def test_node_has_no_table_while_it_is_back_on_loopback(tmp_path, monkeypatch):
+    removed = []
+    monkeypatch.setattr(Nft, "remove_table", lambda self, node_id, port, before: removed.append((node_id, port)))
+    init(tmp_path)
+    raftcluster.readdress(tmp_path, PUBLIC)
+    raftcluster.readdress(tmp_path, ("127.0.0.1", 9778))
+    assert removed == [(stored(tmp_path)["node_id"], PUBLIC[1])]
+    assert not stored(tmp_path)["firewall"]
+    raftcluster.readdress(tmp_path, PUBLIC)
+    assert stored(tmp_path)["firewall"]
+
+
 def test_node_does_not_leave_loopback_if_it_cannot_have_its_firewall(tmp_path, monkeypatch):
     monkeypatch.setattr("raftcluster.hosts.firewall.nft.shutil.which", lambda *_, **__: None)
     init(tmp_path)

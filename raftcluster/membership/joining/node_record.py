@@ -25,7 +25,7 @@ LEFT: Final = "left"
 WANTS_FIREWALL: Final = "wants_firewall"
 """Field of node.json with the administrator's choice. The field `firewall` says whether the node has a table.
 
-They differ for a node that has only ever listened on loopback. A directory of 1.0 does not have the choice.
+They differ for a node that listens on loopback. A directory of 1.0 does not have the choice.
 """
 NO_TABLE_YET: Final[Mapping[str, Any]] = MappingProxyType({})
 """Stands for the result of the firewall's pre-installation check if the node wants a table, but needs none so far."""
