@@ -78,9 +78,9 @@ class Host:
     def start(self) -> None:
         if raftcluster.existing_node(self.directory) is None:
             raftcluster.init(self.directory, cluster=CLUSTER, node=self.name, listen=self.loopback, product=PRODUCT)
-        self._service = ServiceProcess(self.directory, product=PRODUCT, quarantine=True, release=self._release)
+        service = ServiceProcess(self.directory, product=PRODUCT, quarantine=True, release=self._release)
         try:
-            self._running.enter_context(self._service)
+            self._service = self._running.enter_context(service)
         except Removed:
             self._note_end("removed")
             self.become_standalone()
@@ -209,7 +209,7 @@ def run(folder: Path, arguments: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="wizard.py FOLDER run")
     parser.add_argument("name")
     parser.add_argument("address", help="ADDRESS:PORT, which is opened only for a cluster")
-    parser.add_argument("--smtp", type=int, default=10026, help="the loopback port at which mail arrives")
+    parser.add_argument("--smtp", default="10026", help="[ADDRESS:]PORT, at which mail arrives; loopback by default")
     parser.add_argument("--release", default="127.0.0.1:10025", help="the SMTP server for released mail")
     options = parser.parse_args(arguments)
     signals = []
@@ -232,7 +232,8 @@ def run(folder: Path, arguments: list[str]) -> None:
         running.callback(host.stop)
         host.start()  # It fails if the product is already running, so the socket below is a leftover.
         running.enter_context(node)
-        gateway = Controller(Gateway(node), "127.0.0.1", options.smtp, server_hostname=options.name)
+        address, _, port = options.smtp.rpartition(":")
+        gateway = Controller(Gateway(node), address or "127.0.0.1", int(port), server_hostname=options.name)
         gateway.start()
         running.callback(gateway.stop)
         (folder / "wizard.sock").unlink(missing_ok=True)

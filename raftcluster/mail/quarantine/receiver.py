@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import re
-import socket
 import sys
 import threading
 from collections import defaultdict
@@ -138,7 +137,7 @@ class LmtpReceiver:
         threads.shutdown()
 
 
-def _listen_on_loopback(address: Address) -> socket.socket:
+def _listen_on_loopback(address: Address) -> sockets.Socket:
     found = sockets.addresses(address[0])
     if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
         text = f"{sockets.text(address)} is not a loopback address, and LMTP has no authentication"
