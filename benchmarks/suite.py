@@ -35,6 +35,7 @@ OTHERS: Final = """\
 benchmarks with their own command (`python` is .venv/bin/python):
   python -m benchmarks                      greylist writes, in about a minute
   ./run bench --policy ADDRESS...           the throughput of running servers
+  ./run bench --calls                       every call and command, at two sizes
   ./run bench --replay                      which mail of a day is delayed
   python -m benchmarks.latency.overload     floods, long lists and bursts
   python -m benchmarks.latency.tick_thread  how long reads hold the tick thread

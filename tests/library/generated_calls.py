@@ -145,7 +145,7 @@ EDGES: dict[str, list[Any]] = {
         *([0] * (config_limits.CONFIG_VALUE_ITEMS + more) for more in (-1, 1)),
     ],
     "default": [SENTINEL],
-    "greylist.check_many mails": [[Mail("192.0.2.9", None, "", "ben@example.org", helo=EIGHT_BIT)]],
+    "greylist.check_many mails": [[Mail("192.0.2.9", None, "", "ben@example.org", helo=EIGHT_BIT)]],  # type: ignore[call-overload]
     "helo": [b"mx.example.net", EIGHT_BIT, None],
     "item": _around(limits.RESULT_BYTES, limits.OPERATION_BYTES),
     "key": _around(limits.NAME_BYTES, limits.KEY_BYTES),

@@ -37,22 +37,11 @@ from raftcluster.internal.retries.request_ids import is_drawing
 from raftcluster.server.control_server import ControlServer, GroupServer
 from raftcluster.testing import Cluster
 from tests.library.generated_calls import BODY, IDS, VALUES, Runs, is_closed_to_workers, usual_value
+from tests.library.public_calls import PARTS, asyncio_version, calls_of
 from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
-PARTS = """
-    backups certs config config.local files greylist greylist.correspondents greylist.lists greylist.records leaders
-    lease maillog members notifications quarantine teardown tokens
-""".split()
-TAKE_A_FUNCTION = {"on_apply", "quarantine.attach"}
-"""The function must run in the node's process."""
-RUN_THE_NODE = {
-    *"open close give_up_vote backups.close leaders.close greylist.preload report_article".split(),
-    *"files.alarms greylist.decided greylist.decided_many".split(),
-    *"has_reported is_reconciled kill position".split(),  # Only the nodes of `testing.Cluster` have these.
-}
-"""These are no calls to the cluster. The process that runs a node uses them to start, serve and stop it."""
 NODE_ONLY_PARAMETERS = {"greylist.submit": "source", "greylist.submit_many": "source"}
 """The node's own servers name themselves with this. It names a check from another process `worker`."""
 ENDLESS = {"config.watch", "leaders.watch", "notifications.subscribe"}
@@ -93,22 +82,6 @@ def site(tmp_path_factory):
         (folder / "list").write_text("example.net\n")
         with node.lease("job", seconds=3600):
             yield SimpleNamespace(folder=folder, node=node, worker=worker, client=client, names=count())
-
-
-def calls_of(node) -> list[str]:
-    """Return the paths of the node's public methods, without their asyncio versions."""
-    found = []
-    for part in ["", *PARTS]:
-        owner = attrgetter(part)(node) if part else node
-        names = {name for name in dir(owner) if name[0] != "_" and inspect.ismethod(getattr(owner, name))}
-        names -= {f"a{name}" for name in names} | {"await_"}
-        found += [f"{part}.{name}".lstrip(".") for name in sorted(names)]
-    return [path for path in found if path not in TAKE_A_FUNCTION | RUN_THE_NODE]
-
-
-def asyncio_version(handle, path: str):
-    part, _, name = path.rpartition(".")
-    return getattr(attrgetter(part)(handle) if part else handle, "await_" if name == "wait" else f"a{name}", None)
 
 
 def parameters(method, without: str = "") -> list[tuple]:

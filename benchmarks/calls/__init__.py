@@ -1,0 +1,1 @@
+"""Times every public call and command. benchmarks/README.md has the method."""
