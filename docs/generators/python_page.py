@@ -239,7 +239,7 @@ AREAS = (
         title="Types of results",
         purpose="Use these names to annotate what calls return. Only the library creates their instances.",
         guide="[the guide to embedding](../../python/embed.md)",
-        names=" ".join(f"types.{name}" for name in vars(raftcluster.types)["__all__"]),
+        names=" ".join(f"types.{name}" for name in dir(raftcluster.types) if name[0].isupper()),
     ),
 )
 """The pages in their order. A test checks that no exported name is missing."""
