@@ -1,4 +1,8 @@
-"""The generator of docs/reference/cli.md, which it makes from the commands."""
+"""The generator of docs/reference/cli.md, which it makes from the commands.
+
+mkdocs-click 0.9 would run the lines of each example together, and repeat the shared options under every command. It
+also works only within the site, whereas the Debian package has the manual as Markdown.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Generates a man page for each command from its help: `python -m docs.generators.man_pages FOLDER`.
 
 The pages are not kept in the repository. `./run deb` puts them into the Debian package.
+
+click-man 0.6 would cut most summaries off after 45 characters, and reflow the examples, which then cannot be copied.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Generates the Python reference from the docstrings.
 
 docs/reference/python.md lists the areas and their names, and docs/reference/python/ has one page for each area.
+
+mkdocstrings works only within the site, whereas the Debian package has the manual as Markdown. It also shows no
+signature for a wrapped function such as `join`, and cannot tell which calls a `Worker` or a `Client` may make.
 """
 
 from __future__ import annotations
