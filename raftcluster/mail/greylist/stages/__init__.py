@@ -19,9 +19,9 @@ third. Stage 4 passes the second verdict on, and queries DNS about the third mai
 the sender's domain, the mail is re-run with that domain as its pool, because another host of the pool may have tried
 before. Stage 5 delivers each of the three answers as soon as it is final.
 
-Lists reach `Pipeline.prepare` and `Pipeline.start` from `Greylist.submit_many`, `Greylist.check_many` or the policy
-server. `check_many` aborts between the two calls if a mail is invalid, so that it checks either all mails or none. A
-single check reaches `Collector.submit` from `Greylist.check` or from `Greylist.submit`, which also serves the workers.
+Mails reach `Pipeline.prepare` and `Pipeline.start` from the policy server, or from `Greylist._submit`, which serves all
+calls of the library and of workers. `check_many` aborts between the two if a mail is invalid, so that it checks either
+all mails or none.
 
 The stages have these helpers:
 
@@ -29,11 +29,12 @@ The stages have these helpers:
 * `allowed_clients` tells stage 2 which client networks have earned a pass without a delay.
 * `intake` is the interface through which the policy server and the health probes use stages 1 to 4.
 * `first_data` holds checks while the node has not received the cluster's settings and lists.
-* `collector` merges single checks into one batch between stages 2 and 3.
+* `loop_checks` merges the `acheck` calls of an event loop into one list, before stage 1.
+* `collector` merges other single checks into one batch between stages 2 and 3.
 * `waiting_room` holds batches before stage 3 under overload, and `sliced_list` feeds it a long list in slices.
 * `verdicts` turns the outcomes of stage 3 into verdicts, and `degraded_counts` counts the degraded ones.
 * `overdue` enforces the deadline if the node hangs, and `answer_sheet` gathers the answers for `check_many`.
-* `awaited` logs the verdicts of a canceled asyncio check.
+* `awaited` logs the verdicts of a canceled `acheck_many`.
 
 Terms used in these files:
 

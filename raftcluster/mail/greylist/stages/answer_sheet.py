@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, cast
+from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
@@ -17,11 +16,17 @@ from raftcluster.mail.greylist.verdict import Verdict
 Answer = Verdict | RaftclusterError
 OnAnswers = Callable[[Sequence[int], Sequence[Answer]], None]
 """Callback that receives the places (indexes in the caller's list) of some mails, and the answer for each."""
+OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
+"""Callback that receives either a verdict or an error, such as `Rejected` for an invalid request."""
+ONLY: Final = (0,)
+"""The places of a list of one."""
 
 
-def answer_one(on_answers: OnAnswers, place: int, verdict: Verdict | None, error: RaftclusterError | None) -> None:
-    """Pass the verdict or the error of the single mail at `place` to a callback that expects lists."""
-    on_answers((place,), (verdict or cast(RaftclusterError, error),))
+def answer_part(
+    on_answers: OnAnswers, in_list: Sequence[int], places: Sequence[int], answers: Sequence[Answer]
+) -> None:
+    """Pass on answers for a part of a list. `in_list` has the place in the whole list of each mail of the part."""
+    on_answers([in_list[place] for place in places], answers)
 
 
 def to_mails(mails: Iterable[Mail]) -> list[Mail]:
@@ -77,10 +82,11 @@ def check_mail(mail: Mail, place: int) -> None:
 class AnswerSheet:
     """The answers to a list of mails, which arrive in parts. May be used from any thread."""
 
+    __slots__ = ("_answers", "_lock", "_missing", "_on_done", "mails")
+
     def __init__(self, mails: list[Mail], on_done: Callable[[], None]) -> None:
         """Create an empty sheet for `mails`. `on_done` is called when all of them have their answers."""
         self.mails = mails
-        self.began = time.monotonic()
         self._on_done = on_done
         self._answers: list[Any] = [None] * len(mails)
         self._missing = len(mails)
@@ -106,17 +112,20 @@ class AnswerSheet:
                 return
         self._on_done()
 
-    def verdicts(self, overdue: Callable[[Mail], Verdict] | None = None) -> list[Verdict]:
+    def verdicts(
+        self, overdue: Callable[[Mail], Verdict], record: Callable[[Sequence[Mail], Sequence[Answer]], None]
+    ) -> list[Verdict]:
         """Return the verdicts received so far, filling in those of unanswered mails by calling `overdue`.
 
-        Raises the first error among the answers.
+        Passes all answers to `record`, and then raises the first error among them.
         """
-        with self._lock:
-            answers = self._answers.copy()
-        if {*map(type, answers)} - {Verdict}:
-            for place, answer in enumerate(answers):
-                if isinstance(answer, RaftclusterError):
-                    raise answer
-                if answer is None and overdue is not None:
-                    answers[place] = overdue(self.mails[place])
-        return cast("list[Verdict]", answers)
+        answers = self._answers
+        if self._missing:
+            with self._lock:
+                answers = answers.copy()
+            answers = [answer or overdue(mail) for mail, answer in zip(self.mails, answers, strict=True)]
+        record(self.mails, answers)
+        for answer in answers:
+            if type(answer) is not Verdict:
+                raise answer
+        return answers

@@ -13,16 +13,16 @@ from functools import partial
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.stages.answer_sheet import ONLY, OnAnswers
 from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.stages.overdue import OverdueWatch, cluster_seconds, node_seconds
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.greylist.stages.stage1_screen import SortedOut
-from raftcluster.mail.greylist.stages.stage5_answer import Answering, OnVerdict
+from raftcluster.mail.greylist.stages.stage5_answer import Answering
 from raftcluster.mail.greylist.stages.waiting_room import WaitingRoom
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
@@ -36,7 +36,7 @@ Checks whose deadlines fall in the same step can share a batch, which gets the d
 
 _Group = tuple[SettingsRevision, str | None, float]
 """Batching key of a check: its settings, its source, and the step in which its deadline falls."""
-_Single = tuple[_Group, MailBatch, OnVerdict, float, float]
+_Single = tuple[_Group, MailBatch, OnAnswers, float, float]
 """A collected check: its group, its batch of one, its callback, the time of the call, and its deadline."""
 
 
@@ -70,38 +70,31 @@ class Collector:
         self._bell = Doorbell(self._schedule_flush)
 
     def submit(
-        self,
-        callback: OnVerdict,
-        mail: Mail,
-        source: str | None,
-        deadline: float,
-        current: SettingsRevision | None = None,
-    ) -> None:
-        """Check a mail, as `Greylist.submit` does. Passing the `current` settings skips the refresh of stale state.
+        self, callback: OnAnswers, mails: list[Mail], source: str | None, began: float, deadline: float
+    ) -> Verdict | None:
+        """Check a list of one mail, whose caller asked at the `time.monotonic` value `began`.
 
-        Raises `Rejected` for an invalid argument, and `Forked` in a forked process. The callback is then not called.
+        The verdict of an exempt mail is recorded and returned. Raises `Rejected` for an invalid mail, and `Forked` in a
+        forked process. In these cases, the callback is not called.
         """
-        try:
-            check_deadline(deadline)
-            began = time.monotonic()
-            current = current or self._catch_up()
-            batch, sorted_out = self._pipeline.prepare(current, (mail,))
-            if not sorted_out:
-                self._room.give_way(1)
-                group = (current, source, (began + deadline) // STEP_SECONDS)
-                self._collected.append((group, batch, callback, began, deadline))
-                self._bell.ring()
-            elif isinstance(ruling := sorted_out[0], RaftclusterError):
-                raise ruling
-            elif isinstance(ruling, Verdict):
-                self._pipeline.count_exempt([ruling])
-                self._answering.note_answered(began)
-                self._answering.answer_at_once(callback, mail, source, ruling)
-            else:
-                self._start(batch, sorted_out, (mail,), (callback,), source, began, deadline)
-        except Exception as error:
-            self._answering.note_error(error)
-            raise
+        current = self._catch_up()
+        batch, sorted_out = self._pipeline.prepare(current, mails)
+        if not sorted_out:
+            self._room.give_way(1)
+            group = (current, source, (began + deadline) // STEP_SECONDS)
+            self._collected.append((group, batch, callback, began, deadline))
+            self._bell.ring()
+        elif isinstance(ruling := sorted_out[0], RaftclusterError):
+            raise ruling
+        elif isinstance(ruling, Verdict):
+            self._pipeline.count_exempt([ruling])
+            self._answering.note_answered(began)
+            if source:
+                self._answering.record(mails, ONLY, (ruling,), source)
+            return ruling
+        else:
+            self._start(batch, sorted_out, mails, (callback,), source, began, deadline)
+        return None
 
     def _schedule_flush(self) -> None:
         self._watch.add(self._flush, time.monotonic() + FLUSH_SECONDS)
@@ -135,13 +128,13 @@ class Collector:
         batch: MailBatch,
         sorted_out: SortedOut,
         mails: Sequence[Mail],
-        callbacks: Sequence[OnVerdict],
+        callbacks: Sequence[OnAnswers],
         source: str | None,
         began: float,
         deadline: float,
     ) -> None:
-        answer = partial(self._answering.answer_singles, callbacks, mails, source)
-        watched = self._watch.mails(mails, self._answering.timed(began, answer))
+        answer = partial(self._answering.answer_singles, callbacks)
+        watched = self._watch.mails(mails, partial(self._answering.answer_list, answer, mails, source, began))
         self._pipeline.start(batch, sorted_out, watched.put, began + cluster_seconds(deadline), self._room.decide)
         watched.watch_until(began + node_seconds(deadline))
 

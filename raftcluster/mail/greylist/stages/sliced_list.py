@@ -44,6 +44,8 @@ class SliceSteps(NamedTuple):
     """Returns the verdicts of a slice that was never started."""
     can_decide_locally: Callable[[], bool] = lambda: False
     """Returns whether `start` can still get a slice decided when it is too late for the cluster."""
+    before_step: Callable[[], Awaitable[None]] | None = None
+    """Does in advance what the next step would otherwise do while it blocks an event loop."""
 
 
 def slices(mails: list[Mail], first: int = 0) -> Iterator[tuple[int, list[Mail]]]:
@@ -92,7 +94,7 @@ class SlicedList:
                 progress.clear()
         return self._verdicts
 
-    async def arun(self, before_step: Callable[[], Awaitable[None]] | None = None) -> list[Verdict]:
+    async def arun(self) -> list[Verdict]:
         """The asyncio version of `run`. If it is canceled, the started slices are finished, and no others start."""
         loop = asyncio.get_running_loop()
         progress = asyncio.Event()
@@ -114,8 +116,8 @@ class SlicedList:
                     timer.cancel()
                 progress.clear()
                 is_woken = False
-                if before_step is not None:
-                    await before_step()
+                if self._steps.before_step is not None:
+                    await self._steps.before_step()
         return self._verdicts
 
     def _advance(self, wake: Callable[[], None]) -> Generator[float, None, None]:

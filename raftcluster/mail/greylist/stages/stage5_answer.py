@@ -11,21 +11,19 @@ import time
 from collections.abc import Callable, Sequence
 from typing import cast
 
-from raftcluster.errors import Forked, RaftclusterError, Rejected
+from raftcluster.errors import Forked, Rejected
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.machine.check import Mail
-from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
+from raftcluster.mail.greylist.stages.answer_sheet import ONLY, Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import pick
 from raftcluster.mail.greylist.stages.degraded_counts import DegradedCounts
 from raftcluster.mail.greylist.verdict import Verdict
 
 log = get_queued_logger("raftcluster.greylist")
 
-OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
-"""Callback that receives either a verdict or an error, such as `Rejected` for an invalid request."""
 WriteLog = Callable[[Sequence[Mail], Sequence[Verdict], str], None]
 """Callback that writes the verdicts of mails to the mail log, with the source of their checks."""
 CountUnanswered = Callable[[str, int], None]
@@ -35,8 +33,8 @@ CountUnanswered = Callable[[str, int], None]
 class Answering:
     """Stage 5, which logs answers and calls the callers' callbacks. May be used from any thread.
 
-    With an empty `source`, its methods log nothing. With None, the caller also counts a degraded verdict itself. A
-    callback is application code, so its exceptions must not stop the node's thread.
+    With an empty `source`, its methods log nothing. With None, the caller also counts degraded verdicts and errors
+    itself. A callback is application code, so its exceptions must not stop the node's thread.
     """
 
     def __init__(self, write_log: WriteLog, count_unanswered: CountUnanswered, degraded: DegradedCounts) -> None:
@@ -51,15 +49,6 @@ class Answering:
         """Record the duration of `count` checks that began at this `time.monotonic` value, and are answered now."""
         self.durations.observe(time.monotonic() - began, count)
 
-    def timed(self, began: float, on_answers: OnAnswers) -> OnAnswers:
-        """Return a callback that calls `note_answered`, and passes the answers on."""
-
-        def note_and_answer(places: Sequence[int], answers: Sequence[Answer]) -> None:
-            self.note_answered(began, len(places))
-            on_answers(places, answers)
-
-        return note_and_answer
-
     def note_error(self, error: Exception, count: int = 1) -> None:
         """Count checks whose caller gets an error instead of a verdict."""
         if isinstance(error, Forked):  # The counters belong to the parent, which may have held their lock at the fork.
@@ -67,63 +56,46 @@ class Answering:
         is_invalid = isinstance(error, Rejected)
         self._count_unanswered(Rejected.code if is_invalid else "error", count)
 
-    def answer_list(
-        self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
-    ) -> None:
-        """Log and deliver the answers for the mails at the indexes `places` of one `submit_many` call."""
+    def record(self, mails: Sequence[Mail], places: Sequence[int], answers: Sequence[Answer], source: str) -> None:
+        """Count and log the final answers for the mails at the indexes `places`."""
+        self._degraded.add(mails, places, answers)
         if {*map(type, answers)} != {Verdict}:
             for answer in answers:
                 if not isinstance(answer, Verdict):
                     self.note_error(answer)
-        self._degraded.add(mails, places, answers)
+            ats = [at for at, answer in enumerate(answers) if isinstance(answer, Verdict)]
+            places = pick(places, ats)
+            answers = pick(answers, ats)
         if source:
             self._log(pick(mails, places), answers, source)
+
+    def answer_list(
+        self,
+        callback: OnAnswers,
+        mails: Sequence[Mail],
+        source: str | None,
+        began: float,
+        places: Sequence[int],
+        answers: Sequence[Answer],
+    ) -> None:
+        """Record and deliver the answers for the mails at the indexes `places` of one list."""
+        self.note_answered(began, len(places))
+        if source is not None:
+            self.record(mails, places, answers, source)
         try:
             callback(places, answers)
         except Exception:
             log.exception("a caller's callback failed")
 
-    def answer_singles(
-        self,
-        callbacks: Sequence[OnVerdict],
-        mails: Sequence[Mail],
-        source: str | None,
-        places: Sequence[int],
-        answers: Sequence[Answer],
-    ) -> None:
-        """Answer the single checks at `places`, each of which has its own callback."""
-        if source is not None:
-            self._degraded.add(mails, places, answers)
-        if source:
-            self._log(pick(mails, places), answers, source)
-        for callback, answer in zip(pick(callbacks, places), answers, strict=True):
+    def answer_singles(self, callbacks: Sequence[OnAnswers], places: Sequence[int], answers: Sequence[Answer]) -> None:
+        """Deliver the answers of the single checks at `places`, each of which has its own callback."""
+        for place, answer in zip(places, answers, strict=True):
             try:
-                if isinstance(answer, Verdict):
-                    callback(answer, None)
-                else:
-                    self.note_error(answer)
-                    callback(None, answer)
+                callbacks[place](ONLY, (answer,))
             except BaseException:  # One caller must not keep the others from getting their answers.
                 log.exception("a caller's callback failed")
 
-    def answer_at_once(self, callback: OnVerdict, mail: Mail, source: str | None, verdict: Verdict) -> None:
-        """Answer a single exempt mail on the caller's own thread.
-
-        `KeyboardInterrupt` and `SystemExit` from the callback propagate. Other exceptions are logged.
-        """
-        if source:
-            self._log((mail,), (verdict,), source)
-        try:
-            callback(verdict, None)
-        except Exception:
-            log.exception("a caller's callback failed")
-
     def _log(self, mails: Sequence[Mail], answers: Sequence[Answer], source: str) -> None:
-        """Log the answers that are verdicts, and skip the errors."""
-        if {*map(type, answers)} != {Verdict}:
-            ats = [at for at, answer in enumerate(answers) if isinstance(answer, Verdict)]
-            mails = pick(mails, ats)
-            answers = pick(answers, ats)
         try:
             self._write_log(mails, cast("Sequence[Verdict]", answers), source)
         except Exception as error:  # The callers still get their verdicts.
