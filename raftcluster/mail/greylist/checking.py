@@ -10,7 +10,6 @@ import asyncio
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, Literal
@@ -284,8 +283,10 @@ class GreylistChecks(ABC):
         done: SimpleQueue[None] = SimpleQueue()
         sheet = AnswerSheet(mails, partial(done.put, None))
         self._submit(sheet.put, mails, deadline, form, None)
-        with suppress(Empty):
+        try:
             get_within(done, max(end - time.monotonic(), 0.0))
+        except Empty:
+            pass
         return self._finish(sheet)
 
     def _finish(self, sheet: AnswerSheet) -> list[Verdict]:

@@ -7,7 +7,7 @@ thread then share one operation in the log, and one pass through the later stage
 from __future__ import annotations
 
 import time
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -36,8 +36,8 @@ Checks whose deadlines fall in the same step can share a batch, which gets the d
 
 _Group = tuple[SettingsRevision, str | None, float]
 """Batching key of a check: its settings, its source, and the step in which its deadline falls."""
-_Single = tuple[_Group, MailBatch, OnAnswers, float, float]
-"""A collected check: its group, its batch of one, its callback, the time of the call, and its deadline."""
+_Single = tuple[MailBatch, OnAnswers, float, float]
+"""A collected check: its batch of one, its callback, the time of the call, and its deadline."""
 
 
 class Collector:
@@ -66,7 +66,7 @@ class Collector:
         forks.on_fork(self, Collector._reset_queue)
 
     def _reset_queue(self) -> None:
-        self._collected: deque[_Single] = deque()
+        self._collected: deque[tuple[_Group, _Single]] = deque()
         self._bell = Doorbell(self._schedule_flush)
 
     def submit(
@@ -82,7 +82,7 @@ class Collector:
         if not sorted_out:
             self._room.give_way(1)
             group = (current, source, (began + deadline) // STEP_SECONDS)
-            self._collected.append((group, batch, callback, began, deadline))
+            self._collected.append((group, (batch, callback, began, deadline)))
             self._bell.ring()
         elif isinstance(ruling := sorted_out[0], RaftclusterError):
             raise ruling
@@ -110,18 +110,21 @@ class Collector:
         """Start the collected checks. Several threads may do so concurrently if the tick thread hangs or has exited."""
         self._watch.remove(self._flush)
         self._bell.answer()
-        groups: defaultdict[_Group, list[_Single]] = defaultdict(list)
+        groups: dict[_Group, list[_Single]] = {}
         take = self._collected.popleft
         for _ in range(len(self._collected)):
             try:
-                single = take()
+                group, single = take()
             except IndexError:
                 break
-            groups[single[0]].append(single)
+            groups.setdefault(group, []).append(single)
         for (_, source, _), singles in groups.items():
-            _, batches, callbacks, starts, deadlines = zip(*singles, strict=True)
-            batch = _joined(batches)
-            self._start(batch, {}, batch.mails, callbacks, source, starts[0], deadlines[0])
+            batch, callback, began, deadline = singles[0]
+            callbacks: Sequence[OnAnswers] = (callback,)
+            if len(singles) > 1:
+                batches, callbacks, _, _ = zip(*singles, strict=True)
+                batch = _joined(batches)
+            self._start(batch, {}, batch.mails, callbacks, source, began, deadline)
 
     def _start(
         self,
@@ -141,8 +144,6 @@ class Collector:
 
 def _joined(singles: Sequence[MailBatch]) -> MailBatch:
     """Merge several packed single-mail batches into one batch."""
-    if len(singles) == 1:
-        return singles[0]
     return MailBatch(
         singles[0].current,
         range(len(singles)),

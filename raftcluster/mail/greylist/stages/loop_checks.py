@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextvars import Context
+from itertools import repeat
 from typing import Final, NamedTuple
 
 from raftcluster.internal.waiting.aio import Mailbox
@@ -60,8 +61,7 @@ class _Group:
 
     def put(self, places: Sequence[int], answers: Sequence[Answer]) -> None:
         """Record and pass on the answers that come in time, even if their tasks were canceled. Thread-safe."""
-        take = self.unanswered.pop
-        taken = [take(place, None) for place in places]
+        taken = list(map(self.unanswered.pop, places, repeat(None)))
         mails = list(filter(None, taken))
         if len(mails) < len(taken):
             places = [place for place, mail in zip(places, taken, strict=True) if mail]
