@@ -80,7 +80,7 @@ NOT_IN_A_WORKER = [
     *GREYLIST,
     *RARE,
     *"cryptography lmdb pysyncobj".split(),
-    *(f"raftcluster.{name}" for name in "consensus native node.node objects storage transport".split()),
+    *(f"raftcluster.{name}" for name in "consensus node.node objects storage transport".split()),
     *(f"raftcluster.mail.greylist.{name}" for name in "api decider exempt lists machine.machine".split()),
 ]
 
