@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster import codec
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import Incomplete, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.mail.greylist import limits as greylist_limits
@@ -175,6 +175,27 @@ def test_import_removes_entries_only_with_the_sync_option(host: LocalHost, lists
     assert allowed(lists) == "bd"
     lists.drop(file.name)
     assert (allowed(lists), lists.files(), host.tables["lists"].rows["parts"]) == ("d", [], {})
+
+
+@pytest.mark.parametrize(
+    ("line", "remaining"),
+    [
+        ("a.example ; mail.partner.example", "ab"),
+        ("a.example OK ; ann@example.org asked", "ab"),
+        ("c.example ; d.example", "b"),
+        ("a.example ; greylist ; d.example", "b"),
+        ("a.example\t554 see d.example", "b"),
+        ("a.example ; blocked ; d.example", "b"),
+    ],
+)
+def test_sync_keeps_an_entry_if_only_the_rest_of_its_line_is_in_doubt(
+    lists: GreylistLists, file: Path, line: str, remaining: str
+) -> None:
+    lists.load(file)
+    file.write_text(f"{line}\nb.example")
+    with pytest.raises(Incomplete, match="line 1") as raised:
+        lists.load(file, sync=True)
+    assert (allowed(lists), raised.value.result["kept"]) == (remaining, 0)
 
 
 def test_manual_entry_overrides_an_imported_entry(lists: GreylistLists, file: Path) -> None:

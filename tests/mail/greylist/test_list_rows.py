@@ -138,6 +138,12 @@ def test_other_action_of_a_postfix_table_is_no_comment(gap, action):
     assert reported_and_parsed(f"a.example{gap}{action}") == ([1], {})
 
 
+@pytest.mark.parametrize("gap", [" ", "\t", "\t\t", " \t "])
+def test_policy_service_with_options_is_one_action(gap):
+    line = f"a.example{gap}check_policy_service {{ inet:127.0.0.1:10023, timeout=10s, default_action=DUNNO }}"
+    assert reported_and_parsed(line) == ([], {"a.example": "greylist"})
+
+
 @pytest.mark.parametrize("separator", ",;\t")
 def test_empty_row_is_ignored(separator):
     assert reported_and_parsed(f"a.example\n{separator * 2}\n") == ([], {"a.example": "allow"})

@@ -94,13 +94,16 @@ def load(
     effect = effect or (rules.OPT_OUT if about == rules.RECIPIENT else rules.ALLOW)
     rules.check_effect(effect, about)
     warnings: list[SkippedLine] = []
-    taken, skipped = parse(text, about, effect, warnings.append)
+    doubtful: set[tuple[tuple[str, str, str], str]] = set()
+    taken, skipped = parse(text, about, effect, warnings.append, doubtful.add)
     if skipped and not taken:
         raise Rejected(f"{path} has no valid entries; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
     if sync and before and not text.strip():  # A failed download leaves an empty file.
         command = shlex.join(["greylist", "lists", "drop", name])
         raise Rejected(f"{path} is empty", subject=str(path), remedy=f"to remove its entries: {command}")
-    after = taken if sync else before | taken
+    # The file still has these entries, so a comment that looks like a further pattern must not remove them.
+    listed = {key: before[key] for key, meant in doubtful if key in before and before[key][0] == meant} | taken
+    after = listed if sync else before | taken
     removed, added = _difference(before, after)
     if dry_run or not (removed or added):
         revision = self.revision()
@@ -118,7 +121,7 @@ def load(
         "removed_entries": [
             {"effect": effect, "kind": kind, "pattern": pattern} for (_, kind, pattern), (effect, _) in removed.items()
         ],
-        "kept": len(after) - len(taken),
+        "kept": len(after) - len(listed),
         "revision": revision,
         "skipped": [each._asdict() for each in skipped],
         "warnings": [each._asdict() for each in warnings],

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
@@ -92,11 +93,16 @@ def guess_about(file_name: str, text: str) -> str:
 
 
 def parse(
-    text: str, about: str, effect: str, on_warning: Callable[[SkippedLine], None] = lambda line: None
+    text: str,
+    about: str,
+    effect: str,
+    on_warning: Callable[[SkippedLine], None] = lambda line: None,
+    on_doubt: Callable[[tuple[tuple[str, str, str], str]], None] = lambda entry: None,
 ) -> tuple[Entries, list[SkippedLine]]:
     """Return the entries of a file, and the lines that were skipped.
 
-    `effect` applies to lines without an action. Raises `Rejected` if there are too many entries or skipped lines.
+    `effect` applies to lines without an action. `on_doubt` gets the key and the effect of each entry that was skipped
+    only because its line may mean further entries. Raises `Rejected` if there are too many entries or skipped lines.
     """
     entries: Entries = {}
     skipped: list[SkippedLine] = []
@@ -122,12 +128,22 @@ def parse(
                 conditions = max(0, conditions + (keyword == "if") - (keyword == "endif"))
                 raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
             if row and row.action_column is None:
+                is_postfix_table = row.separator == "\t" and row.notes == [action.strip()]
                 if not _is_entry(written, action, about):
                     written, action, comment = row.pattern, "", ";".join(filter(None, row.cells))
-                elif written.removesuffix(",") != row.pattern:  # The separator is a part of the pattern.
-                    row = None
+                elif is_postfix_table or written.removesuffix(",") != row.pattern:
+                    row = None  # The separator is only white space, or is a part of the pattern.
             own = _effect(action.strip().lower(), effect) if action else effect
-            doubt = _check_cells(line, row, written, has_action=bool(action.strip()), effect=own)
+            has_action = bool(action.strip())
+            if row and (why := row.action_doubt(has_action=has_action, is_allowed=own in (rules.ALLOW, rules.OPT_OUT))):
+                raise Rejected(why, remedy=_ROW_REMEDY)
+            why = row.pattern_doubt(has_action=has_action) if row else further_pattern(written, line[len(written) :])
+            if why:
+                with suppress(Rejected):
+                    for kind, pattern in to_patterns(written, about):
+                        on_doubt(((rules.list_of(own), kind, pattern), own))
+                raise Rejected(why, remedy=_ROW_REMEDY)
+            doubt = _warning(row, written, has_action=has_action)
             for kind, pattern in _new_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
@@ -191,17 +207,8 @@ def _new_patterns(written: str, about: str) -> list[tuple[str, str]]:
     return patterns
 
 
-def _check_cells(line: str, row: Row | None, written: str, *, has_action: bool, effect: str) -> str:
-    """Raise `Rejected` if the text after the pattern may be more than an action and a comment.
-
-    Otherwise, return a warning for the line, or an empty string.
-    """
-    if row:
-        ambiguity = row.ambiguity(has_action=has_action, is_allowed=effect in (rules.ALLOW, rules.OPT_OUT))
-    else:
-        ambiguity = further_pattern(written, line[len(written) :])
-    if ambiguity:
-        raise Rejected(ambiguity, remedy=_ROW_REMEDY)
+def _warning(row: Row | None, written: str, *, has_action: bool) -> str:
+    """Return a warning for a line that is imported, or an empty string."""
     if not has_action and _may_be_title(written):
         return _TITLE_WARNING
     return row.warning(has_action=has_action) if row else ""

@@ -70,17 +70,22 @@ class Row(NamedTuple):
         cells = (cell for column, cell in enumerate(self.cells) if column != self.action_column)
         return [note for cell in cells if (note := cell.partition("#")[0].strip())]
 
-    def ambiguity(self, *, has_action: bool, is_allowed: bool) -> str:
-        """Return why the notes cannot be taken as a comment, or else an empty string."""
+    def action_doubt(self, *, has_action: bool, is_allowed: bool) -> str:
+        """Return why a note may be the row's real action, or else an empty string."""
         notes = self.notes
-        if notes and _SINGLE_WORD.fullmatch(self.pattern) and (self.action_column or not has_action):
-            return f"{self.pattern!r:.40} may be a title or a row number, as it is no whole address, domain or network"
         contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
         for note in notes:
             if contradiction.match(unicodedata.normalize("NFKC", note)) or _POSTFIX_ACTION.search(note):
                 return f"{note!r:.40} may be an action"
         if notes and self.separator == "\t" and not has_action and _OTHER_POSTFIX_ACTION.match(notes[0]):
             return f"{notes[0]!r:.40} may be an action of Postfix"
+        return ""
+
+    def pattern_doubt(self, *, has_action: bool) -> str:
+        """Return why the first cell may not be the row's whole and only pattern, or else an empty string."""
+        notes = self.notes
+        if notes and _SINGLE_WORD.fullmatch(self.pattern) and (self.action_column or not has_action):
+            return f"{self.pattern!r:.40} may be a title or a row number, as it is no whole address, domain or network"
         return further_pattern(self.pattern, ";".join(notes))
 
     def warning(self, *, has_action: bool) -> str:
