@@ -18,8 +18,7 @@ from raftcluster.mail.desk.rows import LET_THROUGH, NO_RETRY, PASSED, deferred_r
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.desk_entries import desk_comment, desk_networks
 from raftcluster.mail.greylist.lists.index import LISTED
-from raftcluster.mail.greylist.lists.patterns import to_new_pattern
-from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, wide_pattern
+from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, KEY_BYTES, Triplet, key_of, triplet_of
@@ -186,15 +185,18 @@ class WaitingMail:
             entry for entry in self._indexer.index().desk_entries.entries(triplet.sender) if entry.pattern == pattern
         ]
         networks = [network for entry in earlier for network in desk_networks(entry)]
+        comment = desk_comment([printable(triplet.network), *networks])
         try:
-            lists.add(
-                ALLOW,
-                SENDER,
-                pattern,
-                comment=desk_comment([printable(triplet.network), *networks]),
+            internals(lists).add_seen(
+                {
+                    "effect": ALLOW,
+                    "kind": SENDER,
+                    "pattern": pattern,
+                    "comment": comment,
+                    "lifetime": DESK_ALLOW_SECONDS,
+                },
                 author=author,
                 reason=reason,
-                lifetime=DESK_ALLOW_SECONDS,
                 replace=bool(earlier),
                 deadline=DESK_CHANGE_SECONDS,
             )
@@ -217,11 +219,10 @@ def _without_private_client(mail: DeferredMail, was_private: Callable[[float], o
 def _sender_pattern(sender: bytes) -> str | None:
     """Return a list pattern that matches exactly this sender.
 
-    Returns None for the null sender, for addresses such as `user@` or `/.*/` that would match many senders, and for
-    those that the lists refuse.
+    Returns None for the null sender, and for addresses such as `user@` or `/.*/` that would match many senders.
     """
     pattern = sender.decode("utf-8", "surrogateescape")
     with suppress(Rejected):
-        if sender and wide_pattern(SENDER, pattern) is None and to_new_pattern(SENDER, pattern) == pattern:
+        if sender and wide_pattern(SENDER, pattern) is None and normal_pattern(SENDER, pattern) == pattern:
             return pattern
     return None

@@ -133,9 +133,17 @@ def test_help_desk_can_allowlist_a_deferred_sender(service: Service, web: WebCli
     assert check(node, *mail, client="198.51.100.1") == "pass"
 
 
-@pytest.mark.parametrize(
-    "sender", ["", "/.*/", "/.*|@example.net/", "noreply@", "*@example.net", "a*@example.net", "a@*.example.net"]
-)
+@pytest.mark.parametrize("local", ["a*", "list:news", "smtp:ann"])
+def test_help_desk_takes_an_unusual_sender_literally(service: Service, web: WebClient, local: str) -> None:
+    node, sender, recipient = service.node, f"{local}@example.net", f"unusual{local.encode().hex()}@example.org"
+    assert check(node, sender, recipient) == "defer"
+    [row] = search_all(web, "waiting", recipient)
+    assert web.desk("let-through", key=row["key"])["state"] == "Sender is let through"
+    assert check(node, sender, recipient, client="198.51.100.1") == "pass"
+    assert check(node, "ann@example.net", recipient, client="198.51.100.1") == "defer"
+
+
+@pytest.mark.parametrize("sender", ["", "/.*/", "/.*|@example.net/", "noreply@", "*@example.net", "a@*.example.net"])
 def test_help_desk_cannot_allowlist_an_empty_sender_or_a_pattern(service: Service, web: WebClient, sender: str) -> None:
     recipient, revision = f"odd{sender.encode().hex()}@example.org", service.node.greylist.lists.revision()
     check(service.node, sender, recipient)
