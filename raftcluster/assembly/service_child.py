@@ -180,7 +180,7 @@ class ServiceChild:
 @contextmanager
 def _watched() -> Iterator[None]:
     """Have this process killed if it outlives its program, or the block, by `ENDING_SECONDS`."""
-    command = [sys.executable, *interpreter.own_flags(), "-P", "-S", watchdog.__file__]
+    command = [sys.executable, *interpreter.own_flags(), "-P", "-S", "-c", watchdog.PROGRAM, watchdog.__file__]
     # With all signals blocked, it survives those that a service manager sends to all processes of the program.
     arguments = [*command, str(os.getpid()), str(ENDING_SECONDS)]
     pid = os.posix_spawn(sys.executable, arguments, os.environ, setsigmask=signal.valid_signals())

@@ -3,8 +3,8 @@
 The child cannot do this for itself, because any of its threads may hold the GIL forever. An alarm that the child keeps
 renewing would need no GIL, but it would also kill a node that is only slow, or was suspended, while its program lives.
 
-The child runs this file as a script, which therefore imports only from the standard library. Its standard input is the
-pipe on which the program holds a lock; see `process_protocol`.
+The process loads this file outside its package, so it imports only from the standard library. Its standard input is
+the pipe on which the program holds a lock; see `process_protocol`.
 """
 
 import fcntl
@@ -13,6 +13,11 @@ import signal
 import sys
 import time
 
+PROGRAM = (
+    "import os, sys; sys.path.insert(0, os.path.dirname(sys.argv[1])); "
+    "import watchdog; watchdog.main(int(sys.argv[2]), float(sys.argv[3]))"
+)
+"""Python source that takes this file's path and the arguments of `main`. Unlike a script, it works in a zip archive."""
 _LOOK_SECONDS = 0.25
 _STANDARD_INPUT = 0
 
@@ -35,7 +40,3 @@ def _program_exists() -> bool:
     except (BlockingIOError, PermissionError):
         return True
     return False
-
-
-if __name__ == "__main__":
-    main(int(sys.argv[1]), float(sys.argv[2]))

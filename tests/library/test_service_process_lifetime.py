@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import secrets
 import signal
+import subprocess
 import sys
+import zipfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -191,6 +193,18 @@ def test_watchdog_kills_only_after_the_program_has_ended(monkeypatch):
     monkeypatch.setattr(watchdog, "os", SimpleNamespace(getppid=lambda: 7, kill=lambda *given: killed.append(given)))
     watchdog.main(7, 20)
     assert (killed, list(looks)) == ([(7, signal.SIGKILL)], [])
+
+
+def test_watchdog_runs_from_a_zip_archive(tmp_path):
+    with zipfile.ZipFile(tmp_path / "program.pyz", "w") as archive:
+        archive.write(watchdog.__file__, "raftcluster/assembly/watchdog.py")
+    node = f"""
+import os, subprocess, sys
+path = {str(tmp_path / "program.pyz/raftcluster/assembly/watchdog.py")!r}
+subprocess.run([sys.executable, "-P", "-S", "-c", {watchdog.PROGRAM!r}, path, str(os.getpid()), "0"])
+"""
+    done = subprocess.run([sys.executable, "-c", node], capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+    assert done.returncode == -signal.SIGKILL, done.stderr
 
 
 @pytest.mark.parametrize("end", ["closed", "killed"])
