@@ -22,7 +22,7 @@ STORIES = [generate(seed) for seed in range(300)]
 def test_generated_scenarios_cover_every_cluster_layout_and_event() -> None:
     shapes = {(story.voters, trait) for story in STORIES for trait in story.traits}
     assert shapes == {(voters, trait) for voters in (1, 2, 3) for trait in TRAITS}
-    assert {event.kind for story in STORIES for event in story.events} == set(filter(WEIGHTS.get, WEIGHTS))
+    assert {event.kind for story in STORIES for event in story.events} == set(WEIGHTS)
     assert set(WEIGHTS) <= set(vars(Events))
 
 

@@ -18,7 +18,7 @@ from tests.chaos.stories.hosts import COMMAND_SECONDS, START, Host, Outcome
 from tests.chaos.stories.operator import Operator
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.site import StorySite, pause, poll_for
-from tests.chaos.stories.traffic import Traffic, is_ok
+from tests.chaos.stories.traffic import COPY_SECONDS, Traffic, is_ok
 
 WRITE_SECONDS = 0.2
 """Pause between the writes that accompany a command."""
@@ -112,9 +112,15 @@ class Player:
             wait_for(self._is_quiet, Rule.ADVICE, "the certificates are still being renewed")
         self._traffic.flow()
         self._traffic.take_stock()
-        self._traffic.check_survival()
+        self._check_survival()
         if set(committed_view(site.in_service[0]).members) != {each.name for each in site.in_service}:
             raise Violation(Rule.TRUE_OK, f"the members are not {[each.name for each in site.in_service]}")
+
+    def _check_survival(self) -> None:
+        for _ in poll_for(COPY_SECONDS):
+            if (shortfall := self._traffic.shortfall()) is None:
+                return
+        raise shortfall
 
     def _is_quiet(self) -> bool:
         hosts = self._site.in_service

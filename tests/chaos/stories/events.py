@@ -50,7 +50,8 @@ class Events:
             self._go_on(HASTY_PAUSE_SECONDS if is_hasty else PAUSE_SECONDS)
         self._operator.follow_advice()
         self._traffic.flow()
-        self._operator.check_survival()
+        # A fault that was hidden so far may show now. Nothing else may need a step.
+        self._operator.follow_advice(spare_steps=0)
         return self._traffic.excused
 
     def _begin(self, story: Story) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.screen import check_screen
 from tests.chaos.stories.site import StorySite, poll_for
 from tests.chaos.stories.story import HOSTS
-from tests.chaos.stories.traffic import BlockedFetch, Traffic
+from tests.chaos.stories.traffic import COPY_SECONDS, Traffic
 
 MOST_STEPS = 5
 """Each fault of a host that the operator has to repair by hand allows one further step."""
@@ -70,8 +71,6 @@ class Operator:
         self._restore = restore
         self._searched: set[str] = set()
         """The operator has searched the network of these hosts since the last event."""
-        self._steps = 0
-        self._most_steps = 0
         self._repairs: dict[str, Callable[[Host], None]] = {
             "read-only": Host.make_writable,
             "lookup": lambda host: site.restore_names(),
@@ -82,8 +81,11 @@ class Operator:
         }
         """Maps the code of a cause to the repair that the manual describes for it."""
 
-    def follow_advice(self) -> None:
-        """Put slow lines and clocks right, and then take the advised steps until all hosts in service say OK."""
+    def follow_advice(self, spare_steps: int = MOST_STEPS) -> None:
+        """Put slow lines and clocks right, then take the advised steps until all hosts say OK and have what is owed.
+
+        The advice may take `spare_steps`, and one more for each fault that is still there.
+        """
         site = self._site
         for host in site.in_service:
             site.set_clock_right(host)
@@ -91,39 +93,17 @@ class Operator:
                 site.repair(host)
         self._searched.clear()
         self._check_known_causes()
-        self._steps = 0
-        self._most_steps = MOST_STEPS + site.count_faults()
-        self._take_steps()
-        self.check_survival()
-
-    def check_survival(self) -> None:
-        """Check that each host has all that is owed, now that all have said OK.
-
-        A firewall that admits no new connections shows only when a host needs one, as to fetch a new message. So hosts
-        may take back their OK, if their advice then leads to a firewall that the story has closed.
-        """
-        try:
-            self._traffic.check_survival()
-        except BlockedFetch as violation:
-            blocked = [host for host in self._site.in_service if "blocked" in host.faults]
-            if not blocked:
-                raise
-            self._site.note(f"# {violation}")
-            self._take_steps()
-            if all("blocked" in host.faults for host in blocked):
-                raise
-            self.check_survival()
-
-    def _take_steps(self) -> None:
+        most_steps = spare_steps + site.count_faults()
+        steps = 0
         choice = None
         while choice := self._wait_for_advice(taken=choice):
-            self._steps += 1
-            self._site.note(f"# step {self._steps}: {choice.asked.name} says: {choice.step['cause']}")
-            if self._steps > self._most_steps:
-                raise Violation(Rule.ADVICE, f"more than {self._most_steps} steps are advised: {choice.work}")
+            steps += 1
+            site.note(f"# step {steps}: {choice.asked.name} says: {choice.step['cause']}")
+            if steps > most_steps:
+                raise Violation(Rule.ADVICE, f"more than {most_steps} steps are advised: {choice.work}")
             check_screen(choice.asked)
             self._take(choice)
-        self._site.note("# all hosts say OK")
+        site.note("# all hosts say OK, and have all that is owed")
 
     def _check_known_causes(self) -> None:
         """A node that can know a harmless cause of its missing links must soon offer nothing that loses data."""
@@ -132,11 +112,16 @@ class Operator:
                 raise Violation(Rule.KNOWN_CAUSE, f"{host.name} offers a loss: {host.next_step()}")
 
     def _wait_for_advice(self, taken: Choice | None) -> Choice | None:
-        """Return what to do next, or None if all is OK."""
+        """Return what to do next, or None if all hosts say OK and have all that is owed."""
         seen: list[object] = []
+        ok_since = time.monotonic()
+        shortfall = None
         for _ in poll_for(PATIENCE_SECONDS):
             found = Round(self._site, self._traffic)
             troubled = found.troubled_hosts()
+            if troubled:
+                ok_since = time.monotonic()
+                shortfall = None
             choices = [choice for host in troubled for choice in self._choices(found, host)]
             choice = min(choices, key=lambda each: each.rank, default=None)
             seen.append(choice.work if choice else not troubled)
@@ -146,9 +131,15 @@ class Operator:
             elif taken and seen[-1] == taken.work:
                 needed = REPEATED_LOOKS
             if seen[-1] and seen[-needed:] == seen[-1:] * needed:
-                return choice
+                if choice:
+                    return choice
+                shortfall = self._traffic.shortfall()
+                if shortfall is None:
+                    return None
+                if time.monotonic() - ok_since > COPY_SECONDS:
+                    break
         said = {host.name: found.step(host) for host in troubled}
-        raise Violation(Rule.ADVICE, f"waiting does not lead to OK, and there is nothing to do: {said}")
+        raise shortfall or Violation(Rule.ADVICE, f"waiting does not lead to OK, and there is nothing to do: {said}")
 
     def _choices(self, found: Round, asked: Host) -> list[Choice]:
         """Return those alternatives of a host whose conditions hold, and which ask for more than to wait or to look."""

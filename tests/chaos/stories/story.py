@@ -40,9 +40,9 @@ WEIGHTS = {
     "unmount": 1,
     "hang": 2,
     "block": 2,
+    "block_alone": 2,
     "lose_names": 2,
     "move": 2,
-    "block_alone": 0,
 }
 """Maps each kind of event, which is a method of `Events`, to how often a seed chooses it."""
 SEQUELS = {
@@ -147,7 +147,7 @@ def _targets(story: Story, kind: str) -> list[str]:
             return sorted(down | cut)
         case "add":
             return [each for each in HOSTS if each not in members][:1]
-        case "stop" | "kill" | "renew" | "backup" | "hang" | "block" | "lose_names":
+        case "stop" | "kill" | "renew" | "backup" | "hang" | "block" | "block_alone" | "lose_names":
             return sorted(members - down)
         case "abandon" | "remove" | "wipe" | "reinstall" | "cut":
             return sorted(members) if len(members) > 1 else []

@@ -8,7 +8,6 @@ import os
 import re
 import smtplib
 import string
-import time
 from collections import defaultdict
 from contextlib import closing, suppress
 
@@ -30,18 +29,9 @@ FETCH_SECONDS = 30.0
 COPY_SECONDS = FETCH_SECONDS + FALSE_OK_SECONDS
 
 
-class BlockedFetch(Violation):
-    """Hosts lack only messages that were new when they said OK, and each of them now reports `link-down`."""
-
-
 def is_ok(host: Host) -> bool:
     status = host.status()
     return status is not None and NodeHealth.from_status(status).exit_code == 0
-
-
-def _reports_link_down(host: Host) -> bool:
-    alarms = (host.status() or {}).get("cluster_alarms", ())
-    return any(each["code"] == "link-down" for each in alarms) and not is_ok(host)
 
 
 class Traffic:
@@ -57,7 +47,6 @@ class Traffic:
         self._site = site
         self._acknowledged: set[str] = set()
         self._bodies: dict[str, bytes] = {}
-        self._held_at: dict[str, float] = {}
         # The greylist may take addresses that differ only in digits to be the same.
         self._words = map("".join, itertools.product(string.ascii_lowercase, repeat=3))
 
@@ -126,27 +115,22 @@ class Traffic:
         self._acknowledged -= taken
         self.excused += len(taken)
 
-    def check_survival(self) -> None:
-        """All hosts in service say OK, so each must have all that is owed."""
-        new_messages = {each for each, held_at in self._held_at.items() if time.monotonic() - held_at < FETCH_SECONDS}
-        for _ in poll_for(COPY_SECONDS):
-            found = {host: self.found_on(host) for host in self._site.in_service}
-            unavoidable = self._unavoidable_losses(set().union(*found.values()))
-            owed = set().union(*self.owed.values()) - unavoidable
-            lost = owed.difference(*found.values())
-            due = {host: self.due_on(host, owed) for host in found}
-            lacking = {host.name: sorted(due[host] - found[host]) for host in found if due[host] - found[host]}
-            if not lost and not lacking:
-                self._excuse(unavoidable)
-                return
-        if lost:
+    def shortfall(self) -> Violation | None:
+        """Return the rule that the hosts break if they go on saying OK, or None if each has all that is owed.
+
+        In that case the unavoidable losses are final, and no longer owed.
+        """
+        found = {host: self.found_on(host) for host in self._site.in_service}
+        unavoidable = self._unavoidable_losses(set().union(*found.values()))
+        owed = set().union(*self.owed.values()) - unavoidable
+        if lost := owed.difference(*found.values()):
             hosts = ", ".join(host.name for host, items in self.owed.items() if items & lost)
-            raise Violation(Rule.SURVIVAL, f"{len(lost)} items that lay on {hosts} are lost: {sorted(lost)}")
-        is_blocked = all(
-            new_messages.issuperset(items) and _reports_link_down(self._site.host(name))
-            for name, items in lacking.items()
-        )
-        raise (BlockedFetch if is_blocked else Violation)(Rule.TRUE_OK, f"hosts said OK, but lack items: {lacking}")
+            return Violation(Rule.SURVIVAL, f"{len(lost)} items that lay on {hosts} are lost: {sorted(lost)}")
+        missing = {host.name: self.due_on(host, owed) - found[host] for host in found}
+        if lacking := {name: sorted(items) for name, items in missing.items() if items}:
+            return Violation(Rule.TRUE_OK, f"hosts say OK, but lack items: {lacking}")
+        self._excuse(unavoidable)
+        return None
 
     def _unavoidable_losses(self, surviving: set[str]) -> set[str]:
         """Return the lost items that lay only in a history which the advice has given up, and had to give up.
@@ -188,7 +172,6 @@ class Traffic:
             if code == 250:
                 message = text.split()[-1].decode()
                 self._bodies[message] = body
-                self._held_at[message] = time.monotonic()
                 self._acknowledge(host, message)
                 return True
         return False
