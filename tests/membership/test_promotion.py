@@ -93,3 +93,13 @@ def test_promotion_waits_for_certificate_rotation_after_a_voter_is_removed() -> 
     log.apply("rotate", "x", [], False)
     complete(log)
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [ProposeAmendment("n4")]
+
+
+def test_chain_names_no_learner_while_a_voter_is_being_demoted() -> None:
+    """The smaller chain would need the endorsement of a member that the engine does not need for a quorum."""
+    log = join(joined_by("n2"), "n3")
+    complete(log)
+    assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == [ProposeAmendment("n3")]
+    log.apply("role", "n2", "observer")
+    assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == []
+    assert log.refused("amend", "x", "n3") == "out-of-order"

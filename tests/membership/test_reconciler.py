@@ -1,9 +1,10 @@
-"""The reconciler repeats a step that has failed half-way."""
+"""The reconciler repeats a step that has failed half-way, or has lost a race."""
 
 from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -143,6 +144,33 @@ def test_failed_peer_list_write_is_retried(founder: Founder, disk: list[Exceptio
     founder.reconciler.step()
     assert founder.links.peers == {"mx2"}
     assert set(founder.keystore.trust().peers) == {"mx2"}
+
+
+@pytest.mark.slow
+def test_promotion_during_the_minting_raises_no_alarm(founder: Founder, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The manifest names the voters, so the one that was minted before the promotion is refused."""
+    propose = partial(founder.engine.propose, "cluster")
+    founder.host.lagging = True
+    founder.admit("mx2")
+    propose(["trusted", 2, "mx2", []])
+    founder.step_until(lambda: founder.view().pending.phase != "trust")
+    propose(["switched", 2, "mx2"])
+    founder.step_until(lambda: founder.view().pending is None)
+
+    def promote_at(failpoint: str) -> None:
+        if failpoint == "mint.after":
+            propose(["promoted", "mx2"])
+
+    monkeypatch.setattr(reconciler.failpoints, "reach", promote_at)
+    propose(["rotate", "x", [], False])
+    propose(["csr", 3, "mx2", make_request(new_key(), "mx2")])
+    founder.step_until(lambda: founder.view().live()["mx2"].role == "voter")
+    assert founder.engine.commands[-1][0] == "minted"
+    assert not founder.view().pending.root
+    assert not founder.reconciler.alarms()
+
+    founder.reconciler.step()
+    assert founder.view().pending.root
 
 
 @pytest.mark.slow

@@ -31,6 +31,7 @@ clones            a copy of a disk runs beside its original, and takes over some
 damage            rows are altered, lost or added on some disks, or applied differently
 scripted_cluster  clusters in which a test delivers or drops every message
 mutation          for each guard, a seed or a schedule that fails without it
+search            finds a seed that reveals a defect
 counting          exactly-once counters while the leader is killed repeatedly
 targets           measurements of the quantitative guarantees
 soak              hours of virtual time, to find unbounded growth

@@ -165,21 +165,10 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
         found.append("liveness: a majority that agrees does not go on")
     cluster.wait(3.0, lambda: not has_quorum() or len({node.replica.engine.applied for node in cluster.running}) == 1)
 
-    def were_alike(one, other):
-        """True if they were alike when they met. On each side of the rollback, all had begun with one history."""
-        return (one in intact) == (other in intact) or are_prefix_consistent(before_meeting[one], before_meeting[other])
-
-    def silent_differences():
-        return [
-            f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}"
-            for one, other in combinations([node for node in nodes if node.up or node in diverged(nodes)], 2)
-            if other.name not in one.rollback_detector.evidence.forked
-            and not are_prefix_consistent(one.ledger(), other.ledger())
-            and not (were_alike(one, other) and is_reported(one, other))
-        ]
-
     # A fork that closes a link is told on the next one, and the table comparer needs some rounds.
-    cluster.wait(PATIENCE, lambda: have_all_reconnected(nodes) and not silent_differences())
+    cluster.wait(
+        PATIENCE, lambda: have_all_reconnected(nodes) and not silent_differences(nodes, intact, before_meeting)
+    )
     scheduler.counts["diverged"] += bool(cluster.reports)
     scheduler.counts["untold"] += not intact and len(cluster.running) == size
     scheduler.counts["stopped"] += size - len(cluster.running)
@@ -214,7 +203,26 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
                     found.append(f"false alarm: {one.name} stays apart from {other.name}")
     if cluster.reports and not any(have_forked(one, other) for one, other in combinations(nodes, 2)):
         found.append(f"false alarm: {cluster.reports[0]}")
-    return found + silent_differences()
+    return found + silent_differences(nodes, intact, before_meeting)
+
+
+def silent_differences(nodes, intact, before_meeting):
+    """Return a violation for each two nodes with different histories that neither stay apart nor may report it.
+
+    `intact` are the nodes that were not rolled back. `before_meeting` has each node's ledger from before they returned.
+    """
+
+    def were_alike(one, other):
+        """True if they were alike when they met. On each side of the rollback, all had begun with one history."""
+        return (one in intact) == (other in intact) or are_prefix_consistent(before_meeting[one], before_meeting[other])
+
+    return [
+        f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}"
+        for one, other in combinations([node for node in nodes if node.up or node in diverged(nodes)], 2)
+        if other.name not in one.rollback_detector.evidence.forked
+        and not are_prefix_consistent(one.ledger(), other.ledger())
+        and not (were_alike(one, other) and is_reported(one, other))
+    ]
 
 
 def diverged(nodes):

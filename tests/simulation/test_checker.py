@@ -11,24 +11,25 @@ from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.queries import Queries
 from raftcluster.mail.greylist.machine.check import RESULT, command
 from raftcluster.objects import Queue
+from tests.checkers.objects import Request
 from tests.simulation.checker import Checker
-from tests.simulation.objects import ObjectWorkload
-from tests.simulation.profiles import options_of
+from tests.simulation.objects import PART
+from tests.simulation.profiles import Options, options_of
+from tests.simulation.search import failing_seed
 from tests.simulation.services.greylisting import GreylistChecker
-from tests.simulation.simulation import Simulation, simulate
+from tests.simulation.simulation import Simulation
 
 KEY = bytes(16)
 
 
 def test_checker_detects_a_read_without_quorum_confirmation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Queries, "_confirmed", lambda queries: queries._last_probe)
-    for seed in range(30):
+
+    def run(seed: int) -> list[str]:
         often = replace(options_of("static", seed), faults=("cut off the leader",), operations_per_second=40.0)
-        violations = Simulation("static", seed, options=often).run().violations
-        if violations:
-            assert violations[0].startswith("linearizable read: "), violations
-            return
-    pytest.fail("30 seeds with unconfirmed reads, and none was seen")
+        return Simulation("static", seed, options=often).run().violations
+
+    failing_seed(run, "linearizable read: ")
 
 
 @pytest.fixture
@@ -41,20 +42,28 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("history_alone", "upkeep_in_every_step", "without_round_trips")
-def test_linearizability_check_detects_entries_acknowledged_before_fsync() -> None:
-    assert simulate("objects", 520).violations == []
-    assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
+@pytest.mark.usefixtures("history_alone")
+@pytest.mark.parametrize("disabled", [(), ("ack_gate",)])
+def test_linearizability_check_detects_entries_acknowledged_before_fsync(disabled: tuple[str, ...]) -> None:
+    simulation = Simulation("objects", 0, disabled=disabled, options=Options(3, objects=True, disks=("fast",)))
+    scheduler = simulation.scheduler
+    simulation.begin()
+    scheduler.run(scheduler.time + 5.0, bool)
+    *followers, leader = sorted(simulation.processes.values(), key=lambda each: each.replica.engine.is_leader)
 
+    # A write reaches the followers, but not their disks.
+    for follower in followers:
+        follower.disk.hang("log", "tables")
+    simulation.workload._call(Request("dict", PART, "set", [f"{PART}/key", 1]), leader)
+    scheduler.run(scheduler.time + 0.3, bool)
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("upkeep_in_every_step", "without_round_trips")
-def test_queue_checker_tolerates_a_clock_jump_after_a_power_cut(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    assert simulate("objects", 224).violations == []
-    monkeypatch.setattr(ObjectWorkload, "_with_steps", lambda self, call: call)
-    assert "none of these can follow" in simulate("objects", 224).violations[0]
+    # The power fails, and only the followers return.
+    leader.crash()
+    for follower in followers:
+        follower.image.crash()
+        follower.crash(back_after=0.1)
+    simulation.workload.finish()
+    assert ["none of these can follow" in each for each in simulation.checker.violations] == [True] * len(disabled)
 
 
 ADD_ITEM = vars(Queue)["_Queue__add"]
@@ -64,26 +73,35 @@ def _add_without_delay(queue: Any, item: str, state: Any, bound: int) -> Any:
     return ADD_ITEM(queue, item, replace(state, returns=None), bound)
 
 
+NOT_LINEARIZABLE = "none of these can follow"
 DEFECTS = {
-    "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), 9, "none of these can follow"),
-    "results are forgotten": (Ring, "get", lambda self, ident: None, 0, "several results"),
-    "no item comes back": (Queue, "_overdue", lambda self: iter(()), 0, "the queue is not empty"),
-    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 2, "none of these can follow"),
-    "delays are ignored": (Queue, "_Queue__add", _add_without_delay, 1, "none of these can follow"),
-    "attempts have no limit": (Queue, "_Queue__is_last_attempt", lambda *_: False, 0, "none of these can follow"),
-    "reasons are lost": (Queue, "_Queue__reason", lambda *_: "", 3, "none of these can follow"),
+    "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), NOT_LINEARIZABLE),
+    "results are forgotten": (Ring, "get", lambda self, ident: None, "several results"),
+    "no item comes back": (Queue, "_overdue", lambda self: iter(()), "the queue is not empty"),
+    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, NOT_LINEARIZABLE),
+    "delays are ignored": (Queue, "_Queue__add", _add_without_delay, NOT_LINEARIZABLE),
+    "attempts have no limit": (Queue, "_Queue__is_last_attempt", lambda *_: False, NOT_LINEARIZABLE),
+    "reasons are lost": (Queue, "_Queue__reason", lambda *_: "", NOT_LINEARIZABLE),
 }
-"""For each defect: the attribute to patch, its replacement, a seed that reveals it, and the expected violation."""
+"""For each defect: the attribute to patch, its replacement, and the expected violation."""
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("history_alone", "without_round_trips")
+@pytest.mark.usefixtures("history_alone")
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_linearizability_check_detects_an_injected_defect(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    owner, name, replacement, seed, words = DEFECTS[defect]
-    monkeypatch.setattr(owner, name, replacement)
-    options = replace(options_of("objects", seed), healed=8.0)
-    assert words in Simulation("objects", seed, options=options).run().violations[0]
+    def run(seed: int) -> list[str]:
+        # Without faults every call has a result, which keeps the search for a linearization short.
+        options = Options(
+            3, objects=True, disks=("fast",), faults=("transfer",), operations_per_second=50.0, seconds=3.0, healed=8.0
+        )
+        return Simulation("objects", seed, options=options).run().violations
+
+    owner, name, replacement, expected = DEFECTS[defect]
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, name, replacement)
+        seed = failing_seed(run, expected)
+    assert run(seed) == []
 
 
 def greylist_violations(*checks: tuple[int, bool, int]) -> list[str]:

@@ -1,6 +1,7 @@
 """The simulation on seeds from `SEED` on. Each push repeats the same seeds, so only these find the rare failures.
 
-Find the cause of every seed that fails, and add the seed to `test_seeds.py`.
+Find the cause of every seed that fails, and add a test that fails without the fix. The seed itself is no such test:
+the next change of the product gives it another run.
 """
 
 from __future__ import annotations

@@ -9,9 +9,10 @@ import pytest
 
 from raftcluster.consensus.guard import GUARDS
 from raftcluster.node.planned_stop import STOP_RULES
-from tests.simulation.mutation import PROFILES, SCHEDULES, SEEDS, STOP_SEEDS
+from tests.simulation.mutation import PROFILES, SCHEDULES, STOP_SEEDS, simultaneous_pre_votes
 from tests.simulation.profiles import options_of
 from tests.simulation.reconciler import DATE_CHECKS
+from tests.simulation.search import failing_seed
 from tests.simulation.simulation import Simulation, simulate
 from tests.support.checkout import ROOT
 
@@ -20,13 +21,18 @@ RENEWALS = {
     "postdated": (1, 10.0, "is postdated"),
     "clock_ahead": (54, 90.0, "mints by a clock that is ahead"),
 }
-"""For each check: a seed of the profile `renewal`, the seconds that its run needs to heal, and the violation that shows
-without the check.
+"""For each check: the seed of the profile `renewal` at which the search begins, the seconds that a run may take to
+heal, and the violation that shows without the check.
 """
 
 
 def test_every_safety_check_has_exactly_one_mutation_test() -> None:
     assert sorted([*PROFILES, *SCHEDULES]) == sorted(GUARDS)
+
+
+def test_one_of_two_voters_wins_when_their_pre_votes_cross() -> None:
+    assert not simultaneous_pre_votes([])
+    assert simultaneous_pre_votes(["tie_break"])
 
 
 def test_design_doc_lists_the_mutation_test_for_each_safety_check() -> None:
@@ -38,24 +44,23 @@ def test_design_doc_lists_the_mutation_test_for_each_safety_check() -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.usefixtures("without_round_trips")
 @pytest.mark.parametrize("check", DATE_CHECKS)
 @pytest.mark.slow
 def test_simulation_detects_a_disabled_certificate_date_check(check: str) -> None:
-    seed, healed, violation = RENEWALS[check]
-    options = replace(options_of("renewal", seed), healed=healed)
-    assert Simulation("renewal", seed, options=options).run().violations == []
-    assert violation in Simulation("renewal", seed, options=options, disabled=[check]).run().violations[0]
+    first, healed, violation = RENEWALS[check]
+
+    def run(seed: int, *disabled: str) -> list[str]:
+        options = replace(options_of("renewal", seed), healed=healed)
+        return Simulation("renewal", seed, options=options, disabled=disabled).run().violations
+
+    assert run(failing_seed(lambda seed: run(seed, check), violation, first)) == []
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("rule", STOP_RULES)
 @pytest.mark.slow
 def test_shutdown_simulation_fails_when_a_safeguard_is_disabled(rule: str) -> None:
-    """A change of the engine's timing gives each seed another course, so the seeds after the named one count too."""
     first, violation = STOP_SEEDS[rule]
-    seeds = range(first, first + 2 * SEEDS)
-    failing = next((seed for seed in seeds if violation in str(simulate("stops", seed, [rule]).violations)), None)
-    assert failing is not None
+    failing = failing_seed(lambda seed: simulate("stops", seed, [rule]).violations, violation, first)
     print(f"./run simulate --profile stops --seed {failing} --without {rule}")
     assert simulate("stops", failing).violations == []

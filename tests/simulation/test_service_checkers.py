@@ -54,7 +54,7 @@ def test_lease_checker_accepts_a_valid_history() -> None:
 
 
 def test_lease_checker_accepts_results_and_commits_out_of_order() -> None:
-    """In seed small/300315, clients get all of an entry's results before the checker sees the entry."""
+    """Clients get all of an entry's results before the checker sees the entry."""
     found = Violations()
     checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
     checker.on_holder_informed("job", 2, 0.0, 10.0)

@@ -12,6 +12,7 @@ from raftcluster.internal import limits
 from raftcluster.storage.ports import size_of
 from tests.simulation.damage import PATIENCE, TABLE, DamageableCluster, copied
 from tests.simulation.scheduler import Scheduler
+from tests.simulation.search import failing_seed
 from tests.simulation.simulation import simulate
 
 FOUND_BY = {
@@ -21,7 +22,7 @@ FOUND_BY = {
     "majority": (1, "false exclusion"),
     "copies": (1, "false exclusion"),
 }
-"""Check -> a seed of the profile `damage` that fails without it, and its violation."""
+"""Check -> the seed of the profile `damage` at which the search begins, and the violation without the check."""
 
 
 def running(size=3, **options):
@@ -33,9 +34,9 @@ def running(size=3, **options):
 @pytest.mark.slow
 @pytest.mark.parametrize("check", table_comparer.CHECKS)
 def test_simulation_detects_bugs_injected_into_table_comparison(check):
-    seed, violation = FOUND_BY[check]
+    first, violation = FOUND_BY[check]
+    seed = failing_seed(lambda seed: simulate("damage", seed, [check]).violations, violation, first)
     assert not simulate("damage", seed).violations
-    assert simulate("damage", seed, [check]).violations[0].startswith(violation)
 
 
 def test_corrupt_node_stops_only_when_a_majority_disagrees_with_it():

@@ -21,7 +21,7 @@ from tests.support.checkout import ROOT
 
 TESTS = {
     "pysyncobj": (
-        "simulation/test_hazards simulation/test_mutation simulation/test_mutation_score simulation/test_seeds"
+        "simulation/test_hazards simulation/test_mutation simulation/test_mutation_score simulation/test_regressions"
     ),
     "dnspython": "hosts/discovery/test_dns_records",
     "sortedcontainers": "objects/test_counting objects/test_snapshot_iteration",
