@@ -183,7 +183,7 @@ SMALL_WRITES: Final[dict[str, Case]] = {
     **dict.fromkeys(["notifications.advance", "notifications.seek"], _consumer),
     "notifications.forget": lambda site: {"consumer": site.word()},
     "notifications.publish": lambda site: {"severity": "info", "text": site.word()},
-    "quarantine.configure": lambda site: {"changes": {"retention": f"{site.random.randrange(20, 40)}d"}},
+    "quarantine.configure": lambda site: {"changes": {"messages": site.random.randrange(50_000, 100_000)}},
     "quarantine.discard": lambda site: {"id": site.spare(Site.add_messages)},
     "quarantine.discard_many": lambda site: {"ids": [site.spare(Site.add_messages)]},
     **dict.fromkeys(["Counter.add", "Counter.reset", "RateLimit.reset"], _row),

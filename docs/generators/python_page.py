@@ -358,7 +358,8 @@ def unknown_arguments() -> Iterator[str]:
 def _signature(name: str, function: Definition) -> str:
     """Return a block of code that shows how the function is called."""
     parameters, result = function.signature()
-    start = "async " * isinstance(function.node, ast.AsyncFunctionDef) + name
+    is_awaited = isinstance(function.node, ast.AsyncFunctionDef) and "steps.stepwise" not in function.decorators
+    start = "async " * is_awaited + name
     end = "" if result in ("None", "") else f" -> {result}"
     call = f"{start}({', '.join(parameters)}){end}"
     if len(call) > SIGNATURE_WIDTH and parameters:

@@ -249,9 +249,10 @@ def _is_not_set(result: Value) -> bool:
 def _like(api: Run, method: F) -> F:
     """Give a client method the name, docstring and parameters of `api`.
 
-    If `api` uses up a request id in a `once` block, the method is marked as doing the same.
+    If `api` uses up a request id in a `once` block, the method is marked as doing the same. It does not get the
+    other attributes of `api`, such as its steps, which only the node can run.
     """
-    return cast(F, update_wrapper(draws_one_id(method) if is_drawing(api) else method, api))
+    return cast(F, update_wrapper(draws_one_id(method) if is_drawing(api) else method, api, updated=()))
 
 
 def _client(owner: Any) -> StreamClient:

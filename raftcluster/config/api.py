@@ -63,6 +63,7 @@ from raftcluster.config.typed_settings import (
     TypedSettings,
     check_required,
     check_schemas,
+    read_schemas_of,
     read_values,
 )
 from raftcluster.config.uploads import Peers, Upload
@@ -77,6 +78,7 @@ from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.private import internals
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.machine import ReadTables
@@ -146,7 +148,8 @@ class Config:
         host.on_apply(NAME, self._on_apply)
 
     @draws_one_id
-    def set(
+    @steps.stepwise
+    async def set(
         self,
         key: str,
         value: PlainValue,
@@ -179,12 +182,15 @@ class Config:
         """
         key = key if node is None else override(node, key)
         conditions = [] if expect_revision is None else [[key, "revision", expect_revision]]
-        return self.transact(conditions, [["set", key, value]], reason=reason, author=author, deadline=deadline)
+        return await steps.call(
+            self.transact, conditions, [["set", key, value]], reason=reason, author=author, deadline=deadline
+        )
 
     aset = twin(set)  # noqa: A003
 
     @draws_one_id
-    def delete(
+    @steps.stepwise
+    async def delete(
         self,
         key: str,
         *,
@@ -208,12 +214,15 @@ class Config:
         """
         key = key if node is None else override(node, key)
         conditions = [] if expect_revision is None else [[key, "revision", expect_revision]]
-        return self.transact(conditions, [["delete", key]], reason=reason, author=author, deadline=deadline)
+        return await steps.call(
+            self.transact, conditions, [["delete", key]], reason=reason, author=author, deadline=deadline
+        )
 
     adelete = twin(delete)
 
     @draws_one_id
-    def transact(
+    @steps.stepwise
+    async def transact(
         self,
         conditions: Sequence[ConfigCondition],
         changes: Sequence[ConfigChange],
@@ -250,29 +259,38 @@ class Config:
         while True:
             try:
                 compared = self._compared(conditions)
-                check_schemas(self._host, wanted, self._typed.has_type)
-                left = max(end - time.monotonic(), 0.001)
-                check_required(self._host, wanted, self._typed.has_type, self._is_member, left)
-                self._typed.check(wanted, self._read_values, partial(self._read_overrides, end), self._is_member)
+                await self._check_types(wanted, end)
                 upload_began = time.monotonic()
                 sent = upload.replace_large(wanted, packed, len(codec.pack(compared)))
                 if deadline is None:
                     end += time.monotonic() - upload_began
             except (Rejected, TryAgain):
-                if not self._is_repetition():
+                if not await steps.call(self._is_repetition):
                     raise
                 # This is a retry. An empty transaction fetches the original result and cannot change anything.
                 compared = []
                 sent = []
             command = ["transact", compared, sent, author, reason, self._host.name]
             try:
-                return int(self._host.propose(NAME, command, deadline=_time_left(end)))
+                return int(await steps.propose(self._host, NAME, command, deadline=_time_left(end)))
             except Rejected as error:
                 # A large value goes missing if its last reference was removed meanwhile. Loop to upload it again.
                 if error.code != BlobMissing.code:
                     raise by_code(error, KINDS) from error
 
     atransact = twin(transact)
+
+    async def _check_types(self, changes: Sequence[Sequence[Value]], end: float) -> None:
+        """Raise `InvalidValue` unless the cluster's schemas and this process's types accept the changes."""
+        keys = [str(change[1]) for change in changes]
+        schemas = await steps.call(read_schemas_of, self._host, keys)
+        if any(schemas) or any(map(self._typed.applies_to, keys)):
+            steps.need_thread()  # Patterns and validators may take long, and some checks wait for the cluster.
+            check_schemas(schemas, changes, self._typed.has_type)
+            check_required(
+                self._host, changes, self._typed.has_type, self._is_member, max(end - time.monotonic(), 0.001)
+            )
+            self._typed.check(changes, self._read_values, partial(self._read_overrides, end), self._is_member)
 
     def _read_overrides(self, end: float) -> list[str]:
         self._host.query(NAME, lambda tables, _: None, consistency="linearizable", deadline=_time_left(end))

@@ -33,6 +33,7 @@ from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.retries.request_ids import outside_once
+from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.machine import ReadTables
 
@@ -141,6 +142,10 @@ class TypedSettings:
     def has_type(self, prefix: str) -> bool:
         """Return True if this process has registered a type for this prefix."""
         return prefix in self._registrations
+
+    def applies_to(self, key: str) -> bool:
+        """Return True if this process has registered a type that has this key or override as a field."""
+        return _split_key(key).prefix in self._registrations
 
     def load(self, prefix: str, model: type | None, node: str | None, consistency: Consistency, deadline: float) -> Any:
         """Return the values below `prefix` as an instance of their type. See `Config.load`.
@@ -322,13 +327,14 @@ def _check_on_all_nodes(
             log.warning("%s, which is not a member; %s before it joins", problem, remedy)
 
 
-def check_schemas(host: Host, changes: Sequence[Sequence[Value]], has_type: Callable[[str], bool]) -> None:
-    """Raise `InvalidValue` unless the cluster's schemas accept `changes`.
+def check_schemas(
+    schemas: Sequence[Schema | None], changes: Sequence[Sequence[Value]], has_type: Callable[[str], bool]
+) -> None:
+    """Raise `InvalidValue` unless each change is accepted by its schema from `read_schemas_of`.
 
     If this process has a type for a prefix (`has_type`), dict keys are left to that type, which may allow more than the
     schema.
     """
-    schemas = _read_schemas_of(host, [str(change[1]) for change in changes])
     validation = Validation(patterns=True)
     for change, schema in zip(changes, schemas, strict=True):
         if schema is not None and change[0] == "set":
@@ -337,7 +343,8 @@ def check_schemas(host: Host, changes: Sequence[Sequence[Value]], has_type: Call
                 _check_keys(schema, shared_key(str(change[1])), change[2])
 
 
-def _read_schemas_of(host: Host, keys: Sequence[str]) -> list[Schema | None]:
+@steps.stepwise
+async def read_schemas_of(host: Host, keys: Sequence[str]) -> list[Schema | None]:
     """Return the schema that applies to each key, reading them in pages."""
     found: list[Schema | None] = []
 
@@ -357,7 +364,7 @@ def _read_schemas_of(host: Host, keys: Sequence[str]) -> list[Schema | None]:
         return page
 
     while len(found) < len(keys):
-        found += host.query(NAME, read)
+        found += await steps.query(host, NAME, read)
     return found
 
 
@@ -393,7 +400,7 @@ def check_required(
     def read_needed() -> list[str]:
         required = [
             key
-            for key, schema in zip(deleted, _read_schemas_of(host, deleted), strict=True)
+            for key, schema in zip(deleted, read_schemas_of(host, deleted), strict=True)
             if schema is not None and _split_key(key).name in schema.document.get("required", ())
         ]
         if not required:

@@ -13,7 +13,7 @@ import json
 import os
 import threading
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -43,16 +43,21 @@ class EventLog:
 
     def append(self, record: Mapping[str, Any]) -> int:
         """Write `record` durably, with the next number as its "sequence", and return that number."""
+        return self.append_all([record])
+
+    def append_all(self, records: Sequence[Mapping[str, Any]]) -> int:
+        """Write records as `append` does, but with one sync, and return the number of the first."""
         with self._lock:
             if self._descriptor is None:
                 self._open()
             assert self._descriptor is not None
-            line = encode({**record, "sequence": self._sequence + 1})
-            if self._size and self._size + len(line) > self._limit_bytes:
+            first = self._sequence + 1
+            lines = b"".join(encode({**record, "sequence": number}) for number, record in enumerate(records, first))
+            if self._size and self._size + len(lines) > self._limit_bytes:
                 self._rotate()
-            self._write(line)
-            self._sequence += 1
-            return self._sequence
+            self._write(lines)
+            self._sequence += len(records)
+            return first
 
     def close(self) -> None:
         """Close the file if it is open. A later `append` reopens it."""

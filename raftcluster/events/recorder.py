@@ -6,7 +6,7 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -58,7 +58,7 @@ class Recorder:
             KeyError: There is no such kind.
             ValueError: The fields do not match those of the kind.
         """
-        return self._emit(self._store(self._event(name, fields)))
+        return self._emit(self._store([self._event(name, fields)])[0])
 
     def note(self, name: str, **fields: Field) -> None:
         """Record an event on a best-effort basis.
@@ -66,14 +66,23 @@ class Recorder:
         Unlike `write`, this logs a failure to write the event file instead of raising it. The event is then only in the
         system log until the file is writable again.
         """
-        event = self._event(name, fields)
+        self.note_all([(name, fields)])
+
+    def note_all(self, named: Iterable[tuple[str, Mapping[str, Field]]]) -> None:
+        """Record events as `note` does, but with one sync. Each is given as the name of its kind and its fields."""
+        events = [self._event(name, fields) for name, fields in named]
+        if not events:
+            return
         try:
-            event = self._store(event)
+            events = self._store(events)
         except Exception as error:
-            log.error("event %s is not in %s: %s", name, self.file.path, error, exc_info=not isinstance(error, OSError))
+            names = ", ".join(dict.fromkeys(event.kind.name for event in events))
+            is_defect = not isinstance(error, OSError)
+            log.error("event %s is not in %s: %s", names, self.file.path, error, exc_info=is_defect)
             with self._lock:
-                self._unwritten.append(event)
-        self._emit(event)
+                self._unwritten += events
+        for event in events:
+            self._emit(event)
 
     def retry(self) -> None:
         """Try again to write the buffered events.
@@ -84,11 +93,11 @@ class Recorder:
         with self._lock, suppress(Exception):
             self._write_unwritten()
 
-    def _store(self, event: Event) -> Event:
-        """Write an event after any buffered ones, and return it with its sequence number."""
+    def _store(self, events: Sequence[Event]) -> list[Event]:
+        """Write events after any buffered ones, and return them with their sequence numbers."""
         with self._lock:
             self._write_unwritten()
-            return replace(event, sequence=self._append(event))
+            return [replace(event, sequence=number) for number, event in enumerate(events, self._append(events))]
 
     def _emit(self, event: Event) -> Event:
         self.system_log.send(event)
@@ -101,13 +110,13 @@ class Recorder:
 
     def _write_unwritten(self) -> None:
         while self._unwritten:
-            self._append(self._unwritten[0])
+            self._append([self._unwritten[0]])
             self._unwritten.popleft()
 
-    def _append(self, event: Event) -> int:
+    def _append(self, events: Sequence[Event]) -> int:
         try:
             with self._job.step():
-                sequence = self.file.append(event.record())
+                sequence = self.file.append_all([event.record() for event in events])
         except Exception as error:
             self._job.note_failure(error)
             raise

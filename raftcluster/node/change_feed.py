@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, TypeVar
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.events.audit import AuditTrail
+from raftcluster.events.audit import PAGE_CHANGES, AuditTrail
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.host import Host
@@ -35,7 +35,7 @@ class ChangeFeed:
     ) -> None:
         """Load the stored position in each trail.
 
-        Each trail entry that is processed counts as progress of `job`, because a node that was down may have a long
+        Each page of a trail that is processed counts as progress of `job`, because a node that was down may have a long
         backlog.
         """
         self._job = job
@@ -72,10 +72,10 @@ class ChangeFeed:
     def _follow(self, trail: AuditTrail, recorded: dict[str, int]) -> None:
         """Record all new changes of one trail, and advance its number in `recorded`."""
         while steps := list(trail.steps_after(self._host, recorded[trail.name])):
-            for step in steps:
-                if step.event is not None:
-                    self._recorder.note(step.event, **step.fields)
-                recorded[trail.name] = step.number
+            for start in range(0, len(steps), PAGE_CHANGES):
+                page = steps[start : start + PAGE_CHANGES]
+                self._recorder.note_all((step.event, step.fields) for step in page if step.event is not None)
+                recorded[trail.name] = page[-1].number
                 self._job.note_progress()
 
     def _first_numbers(self) -> dict[str, int]:

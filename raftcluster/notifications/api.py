@@ -15,6 +15,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.waiting.late_start import LateStartCursor
@@ -71,7 +72,8 @@ class Notifications:
         host.on_apply(NAME, self._followers.signal)
 
     @draws_one_id
-    def publish(
+    @steps.stepwise
+    async def publish(
         self,
         severity: Severity,
         text: str,
@@ -100,13 +102,14 @@ class Notifications:
         fields = (severity, text, key, payload, milliseconds(ttl), self._host.name)
         check_utf8(text=text, key=key, payload=payload)
         check_publication(*fields)
-        position, *_ = self._host.propose(NAME, ["publish", *fields], deadline=deadline)
+        position, *_ = await steps.propose(self._host, NAME, ["publish", *fields], deadline=deadline)
         return int(position)
 
     apublish = twin(publish)
 
     @draws_one_id
-    def acknowledge(self, position: int, *, author: str = "", deadline: float = limits.CALL_SECONDS) -> bool:
+    @steps.stepwise
+    async def acknowledge(self, position: int, *, author: str = "", deadline: float = limits.CALL_SECONDS) -> bool:
         """Mark a notification as handled, for the whole cluster.
 
         Args:
@@ -122,7 +125,7 @@ class Notifications:
         """
         check_position(position)
         command = ["acknowledge", position, author, self._host.name]
-        is_first, *_ = self._host.propose(NAME, command, deadline=deadline)
+        is_first, *_ = await steps.propose(self._host, NAME, command, deadline=deadline)
         return bool(is_first)
 
     aacknowledge = twin(acknowledge)
@@ -197,36 +200,34 @@ class Notifications:
         return await self._host.aquery(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
     @draws_one_id
-    def advance(self, consumer: str, position: int) -> None:
+    @steps.stepwise
+    async def advance(self, consumer: str, position: int) -> None:
         """Record that `consumer` has handled everything up to `position`. Subscriptions do this automatically.
 
         This never moves the consumer's position backward; use `seek` for that.
         """
         check_consumer(consumer)
         check_position(position)
-        self._host.propose(NAME, ["advance", consumer, position])
+        await steps.propose(self._host, NAME, ["advance", consumer, position])
+
+    aadvance = twin(advance)
 
     @draws_one_id
-    async def aadvance(self, consumer: str, position: int) -> None:
-        """The asyncio version of `advance`."""
-        check_consumer(consumer)
-        check_position(position)
-        await self._host.apropose(NAME, ["advance", consumer, position])
-
-    @draws_one_id
-    def seek(self, consumer: str, position: int) -> None:
+    @steps.stepwise
+    async def seek(self, consumer: str, position: int) -> None:
         """Move the stored position of `consumer` forward or backward, so that it next resumes after `position`."""
         check_consumer(consumer)
         check_position(position)
-        self._host.propose(NAME, ["seek", consumer, position])
+        await steps.propose(self._host, NAME, ["seek", consumer, position])
 
     aseek = twin(seek)
 
     @draws_one_id
-    def forget(self, consumer: str) -> bool:
+    @steps.stepwise
+    async def forget(self, consumer: str) -> bool:
         """Delete the stored position of `consumer`. Return True if it had one, False if it was unknown."""
         check_consumer(consumer)
-        return bool(self._host.propose(NAME, ["forget", consumer]))
+        return bool(await steps.propose(self._host, NAME, ["forget", consumer]))
 
     aforget = twin(forget)
 

@@ -28,6 +28,7 @@ from raftcluster.config.rules import shared_key
 from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.private import internals
+from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import AsyncIteration
 
 Action = Literal["read", "set", "delete"]
@@ -131,15 +132,18 @@ class RestrictedConfig:
 
     # ---- Changes
 
-    def set(self, key: str, **options: Any) -> int:
+    @steps.stepwise
+    async def set(self, key: str, **options: Any) -> int:
         self._rights.check("set", key)
-        return self._config.set(key, **options)
+        return await steps.call(self._config.set, key, **options)
 
-    def delete(self, key: str, **options: Any) -> int:
+    @steps.stepwise
+    async def delete(self, key: str, **options: Any) -> int:
         self._rights.check("delete", key)
-        return self._config.delete(key, **options)
+        return await steps.call(self._config.delete, key, **options)
 
-    def transact(self, conditions: Sequence[Value], changes: Sequence[Value], **options: Any) -> int:
+    @steps.stepwise
+    async def transact(self, conditions: Sequence[Value], changes: Sequence[Value], **options: Any) -> int:
         for condition in conditions:
             match condition:
                 case [key, _, _]:
@@ -150,7 +154,7 @@ class RestrictedConfig:
                     self._rights.check("set", key)
                 case ["delete", key]:
                     self._rights.check("delete", key)
-        return self._config.transact(conditions, changes, **options)
+        return await steps.call(self._config.transact, conditions, changes, **options)
 
     def rollback(self, revision: int, prefix: str = "", **options: Any) -> int:
         return roll_back(self.diff(revision, None, prefix), prefix, self.transact, **options)

@@ -163,6 +163,17 @@ def test_sequence_numbers_continue_across_log_rotation(tmp_path: Path) -> None:
     assert log.last_sequence(path) == 200
 
 
+def test_events_of_one_page_share_a_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    recorder = Recorder(EventLog(tmp_path / "events.log"), NODE, NOWHERE)
+    recorder.write("storage-well")
+    syncs: list[int] = []
+    monkeypatch.setattr(os, "fsync", syncs.append)
+    recorder.note_all([("node-stopped", {})] * 3)
+    assert len(syncs) == 1
+    assert recorder.write("storage-well").sequence == 5
+    assert [each["sequence"] for each in log.read(tmp_path / "events.log")] == [1, 2, 3, 4, 5]
+
+
 def test_disk_errors_are_ignored_only_for_best_effort_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     recorder = Recorder(EventLog(tmp_path / "events.log"), NODE, NOWHERE)
     recorder.write("storage-well")

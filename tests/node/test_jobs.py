@@ -53,7 +53,7 @@ TABLES = (writer, "sync_directory")
 READING = (prefix_copy, "read_revision")
 MAIL_LOG = (Appender, "append")
 EXPORT = (SyslogReceiver, "ended")
-EVENTS = (EventLog, "append")
+EVENTS = (EventLog, "append_all")
 AUDIT = (ChangeFeed, "_follow")
 BACKUP = (schedule, "save")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -53,6 +54,13 @@ class LossyHost:
         """Have the node execute changes, but answer none of them."""
         self.server._propose = self._unanswered(self.server._propose)
         self.server._submit = self._unanswered(self.server._submit)
+        write_in_loop = self.server._write_in_loop
+
+        async def never_ending(steps, **named):
+            await steps(**named)
+            await asyncio.Event().wait()
+
+        self.server._write_in_loop = lambda *call: write_in_loop(*call[:-1], partial(never_ending, call[-1]))
 
     def _unanswered(self, execute):
         lost = set()

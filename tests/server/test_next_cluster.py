@@ -171,7 +171,7 @@ def test_unanswered_change_is_not_repeated_in_the_next_cluster(host, worker, mon
 
     with ThreadPoolExecutor(1) as pool:
         with monkeypatch.context() as patch:
-            patch.setattr(CallServer, "_submit", lambda *_: has_arrived.set())
+            patch.setattr(CallServer, "_write_in_loop", lambda *_: has_arrived.set())
             change = pool.submit(add)
             assert has_arrived.wait(60)
         host.change("init")

@@ -6,6 +6,7 @@ command is rolled back, results are cached by request id, and callbacks run on t
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -161,6 +162,8 @@ class LocalHost:
             return result
 
     async def apropose(self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = 2.0) -> Value:
+        if getattr(self.propose, "__func__", None) is not LocalHost.propose:  # A test's replacement may block.
+            return await asyncio.to_thread(self.propose, machine, command, id=id, deadline=deadline)
         return self.propose(machine, command, id=id, deadline=deadline)
 
     def submit(

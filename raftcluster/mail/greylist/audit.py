@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from raftcluster.codec import Value
 from raftcluster.events.audit import NAMED_ITEMS, PAGE_CHANGES, Audited, AuditTrail, TrailStep, author_fields
 from raftcluster.events.catalogue import EventKind
+from raftcluster.internal import limits
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
@@ -69,8 +71,11 @@ class SettingsTrail(AuditTrail):
             yield Audited(time, "greylist", revision, "configure", ", ".join(settings), author, node, reason)
 
     def steps_after(self, host: Host, number: int) -> Iterator[TrailStep]:
-        history = host.query(NAME, lambda tables, _: read_settings_history(tables, PAGE_CHANGES))
-        for revision, settings, author, reason, time, node in reversed(history):
+        def read(tables: ReadTables, now: int) -> list[list[Value]]:
+            unread = read_settings(tables).revision - number
+            return read_settings_history(tables, min(max(unread, 1), limits.HISTORY_REVISIONS))
+
+        for revision, settings, author, reason, time, node in reversed(host.query(NAME, read)):
             if revision > number:
                 shown = [_shown(name, value) for name, value in settings.items()]
                 fields = {"revision": revision, "settings": shown, **author_fields(author, reason, node, time)}

@@ -10,6 +10,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.utf8 import truncate
+from raftcluster.internal.waiting import steps
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.machine import (
     KINDS,
@@ -17,12 +18,13 @@ from raftcluster.mail.quarantine.machine import (
 )
 
 
-def propose(
+@steps.stepwise
+async def propose(
     host: Host, command: Sequence[Value], *, id: bytes | None = None, deadline: float = core_limits.CALL_SECONDS
 ) -> Value:
     """Propose a command and return its result. A rejection is raised as the matching error class from `machine`."""
     try:
-        return host.propose(NAME, [*command], id=id, deadline=deadline)
+        return await steps.propose(host, NAME, [*command], id=id, deadline=deadline)
     except Rejected as error:
         raise by_code(error, KINDS) from error
 

@@ -4,8 +4,8 @@ Indexing the largest lists takes about a second, and compiling their regular exp
 is therefore divided as follows:
 
 1. The indexer's thread builds a new index after each change, whether or not there are checks.
-2. A check that finds the index stale rebuilds it inline if that is cheap, as it is at most sites. Otherwise it waits
-   briefly for the thread, and then continues with the previous index.
+2. A check that finds the index stale rebuilds it inline if that is cheap: if the files are small, or have not
+   changed. Otherwise it waits briefly for the thread, and then continues with the previous index.
 3. A call that changes the lists builds the index before it returns, unless that is cheap enough to leave to a check.
    Either way, the next check on that node sees the change.
 4. After a start or a long absence, the previous index is *outdated*: it would give wrong verdicts. Checks then get
@@ -27,6 +27,7 @@ from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.own_state import reading_own_state
 from raftcluster.internal.throttling.duty_cycle import rest_after
+from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.flags import Flag
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS, BriefReads
@@ -48,7 +49,7 @@ In this interval, the node's clock and the cluster's drift apart by at most 3 s 
 RETRY_SECONDS: Final = 1.0
 """Delay before the lists are read again after a read that failed, or that had to guess the cluster time."""
 BRIEF_FILE_ENTRIES: Final = 10_000
-"""Maximum total number of file entries for which a check builds the index inline."""
+"""Maximum total number of file entries for which a check builds the index inline after a file has changed."""
 BRIEF_EXPRESSIONS: Final = 100
 """Maximum number of new regular expressions of one kind that a check compiles inline."""
 OUTDATED_SECONDS: Final = 60.0
@@ -204,12 +205,13 @@ class ListIndexer(Background):
                 return
             handover.done.wait(min(left, RETRY_SECONDS))
 
-    def note_own_change(self, revision: int, *, may_be_large: bool) -> None:
+    @steps.stepwise
+    async def note_own_change(self, revision: int, *, may_be_large: bool) -> None:
         """Make sure that the next check sees a change that this node has just committed."""
         self._mark_stale()  # The result of a command may come before the notification.
-        if may_be_large or self._handover is not None or _is_large(self._contents.files):
+        if may_be_large or self._handover is not None:
             with suppress(*CANNOT_DECIDE):  # The change is committed regardless.
-                self._update(limits.CALL_SECONDS, is_brief=False, is_ahead=True)
+                await steps.call(self._update, limits.CALL_SECONDS, is_brief=False, is_ahead=True)
         self._own_revision = max(self._own_revision, revision)
 
     def use_delimiters(self, delimiters: str) -> None:
@@ -298,7 +300,7 @@ class ListIndexer(Background):
         if not self._is_outdated() and _is_far_behind(self._contents.revision, revision, tables, reading.now):
             self._min_revision = revision
         files = file_tables.read_files(tables)
-        if is_brief and _is_large(files):
+        if is_brief and _is_large(files) and known.files.keys() != set(files):
             return None
         parts = {file: [] if file in known.files else file_tables.read_parts(tables, file.version) for file in files}
         return _Stored(revision, reading, parts)

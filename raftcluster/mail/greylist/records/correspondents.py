@@ -17,6 +17,7 @@ from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
+from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_brackets, without_srs
 from raftcluster.mail.greylist.interface import CorrespondentsInterface, Outgoing
@@ -57,8 +58,9 @@ class Correspondents(CorrespondentsInterface):
         self._settings = settings
 
     @draws_one_id
-    def add(self, mails: Outgoing) -> int:
-        settings = self._settings.read("local").settings
+    @steps.stepwise
+    async def add(self, mails: Outgoing) -> int:
+        settings = (await steps.call(self._settings.read, "local")).settings
         if not settings.correspondents:
             remedy = "raftcluster greylist settings correspondents=on"
             raise Rejected("correspondents are turned off", subject="correspondents", remedy=remedy)
@@ -67,7 +69,7 @@ class Correspondents(CorrespondentsInterface):
         except (TypeError, ValueError, AttributeError):
             raise invalid("mails", mails, "give a list of (sender, recipient)") from None
         batches = (rows[at : at + BATCH_ROWS] for at in range(0, len(rows), BATCH_ROWS))
-        return sum(self._host.propose(NAME, ["merge", batch])[0] for batch in batches)
+        return sum([(await steps.propose(self._host, NAME, ["merge", batch]))[0] for batch in batches])
 
     aadd = twin(add)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -16,6 +17,7 @@ from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.feature_gate import FeatureGate
+from raftcluster.internal.waiting import steps
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.machine import aliases
@@ -58,9 +60,11 @@ class KnownSettings:
         """Whether `fresh` would have to read the tables."""
         return self.known is None or time.monotonic() > self._stale_at
 
-    def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
+    @steps.stepwise
+    async def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
         """Read the settings from the tables. Raises one of `CANNOT_DECIDE` on failure."""
-        return self._host.query(
+        return await steps.query(
+            self._host,
             NAME,
             lambda tables, _: self._complete(read_settings(tables), tables),
             consistency=consistency,
@@ -76,6 +80,13 @@ class KnownSettings:
             return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
         except CANNOT_DECIDE:
             return self.known or UNKNOWN
+
+    @steps.stepwise
+    async def reread(self) -> None:
+        """Make sure that the next check has the settings that this node has just committed."""
+        self._stale_at = 0.0
+        with suppress(*CANNOT_DECIDE):  # The change is committed regardless.
+            self.confirm(await steps.call(self.read, "local"))
 
     def confirm(self, current: SettingsRevision) -> None:
         """Record that the cluster just decided a check under these settings, which shows that they are current."""

@@ -1,0 +1,126 @@
+"""Small changes run in the event loop of their task or socket, and fall back to a thread for whatever may take long."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+
+import msgspec
+import pytest
+
+from raftcluster import once
+from raftcluster.config.limits import CONFIG_INLINE_BYTES
+from raftcluster.config.rules import InvalidValue
+from raftcluster.internal.waiting import call_threads, steps
+from raftcluster.server.call_server import CallServer
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+WRITES = {
+    "config.set": lambda at, n: at.config.aset(f"a/{n}", n),
+    "config.transact": lambda at, n: at.config.atransact([], [("set", "a/b", n)]),
+    "greylist.configure": lambda at, n: at.greylist.aconfigure({"delay": 300 + n}),
+    "greylist.lists.add": lambda at, n: at.greylist.lists.aadd("allow", "sender", f"u{n}@example.net", replace=True),
+    "notifications.publish": lambda at, n: at.notifications.apublish("info", f"news {n}"),
+    "notifications.forget": lambda at, n: at.notifications.aforget("nobody"),
+    "quarantine.configure": lambda at, n: at.quarantine.aconfigure({"retention": 86_400 + n}),
+    "quarantine.discard": lambda at, n: at.quarantine.adiscard(f"{n:032x}"),
+}
+
+
+class Limits(msgspec.Struct):
+    per_hour: int = 100
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1, replay=False) as made:
+        made[0].config.register("limits", Limits)
+        yield made
+
+
+@pytest.fixture(params=["node", "worker"])
+def handle(request, cluster):
+    return cluster[0] if request.param == "node" else cluster.worker(0)
+
+
+@pytest.fixture
+def on_threads(monkeypatch):
+    """A list that gets an item for each call that a task or a socket hands to a thread."""
+    found = []
+    hand_over, submit = call_threads._hand_over, CallServer._submit
+    monkeypatch.setattr(call_threads, "_hand_over", lambda work: found.append(work) or hand_over(work))
+    monkeypatch.setattr(CallServer, "_submit", lambda *given: found.append(given[2].method) or submit(*given))
+    return found
+
+
+@pytest.mark.parametrize("name", WRITES)
+def test_small_write_needs_no_thread(handle, on_threads, name):
+    async def write():
+        await asyncio.gather(*(WRITES[name](handle, number) for number in range(30)))
+
+    asyncio.run(write())
+    assert on_threads == []
+
+
+def test_more_writes_than_slots_all_succeed(handle):
+    async def write():
+        return await asyncio.gather(*(handle.config.aset("flood", n) for n in range(3 * steps.WRITES_AT_ONCE)))
+
+    assert len(set(asyncio.run(write()))) == 3 * steps.WRITES_AT_ONCE
+
+
+def test_each_change_of_a_burst_becomes_an_event(cluster):
+    node = cluster[0]
+
+    async def write():
+        return await asyncio.gather(*(node.greylist.aconfigure({"delay": 300 + n}) for n in range(300)))
+
+    def recorded():
+        return {each["fields"]["revision"] for each in node.events() if each["event"] == "greylist-configured"}
+
+    revisions = set(asyncio.run(write()))
+    eventually(lambda: revisions <= recorded())
+
+
+def test_write_that_starts_over_on_a_thread_is_checked_and_applied_once(handle, on_threads):
+    request = os.urandom(16)
+
+    async def write(value):
+        with once(request):
+            return await handle.config.aset("limits/per_hour", value)
+
+    with pytest.raises(InvalidValue):
+        asyncio.run(write("many"))
+    revision = asyncio.run(write(5))
+    assert on_threads
+    with once(request):
+        assert handle.config.set("limits/per_hour", 6) == revision
+    assert (handle.config.revision(), handle.config.get("limits/per_hour")) == (revision, 5)
+
+
+def test_large_value_and_iterator_go_to_a_thread(cluster, on_threads):
+    config = cluster[0].config
+    asyncio.run(config.aset("large", "x" * 2 * CONFIG_INLINE_BYTES))
+    asyncio.run(config.atransact(iter([]), [("set", "limits/per_hour", 7)]))
+    assert len(on_threads) == 2
+    assert config.get("limits/per_hour") == 7
+
+
+def test_small_value_is_never_uploaded():
+    assert 4 * steps.SMALL_LENGTH + 9 * steps.SMALL_ITEMS < CONFIG_INLINE_BYTES
+
+
+def test_blocking_call_in_an_event_loop_stays_on_its_thread(cluster):
+    @steps.stepwise
+    async def thread_of_slow_branch():
+        steps.need_thread()
+        return await steps.call(threading.get_ident)
+
+    async def write():
+        return thread_of_slow_branch(), cluster[0].config.set("a/b", 1)
+
+    assert asyncio.run(write()) == (threading.get_ident(), cluster[0].config.revision())
