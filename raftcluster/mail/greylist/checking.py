@@ -18,6 +18,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.waiting.aio import Answers
 from raftcluster.internal.waiting.call_threads import in_thread
+from raftcluster.internal.waiting.flags import Flag
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, AnswerSheet, OnAnswers, OnVerdict, to_mails
@@ -103,7 +104,7 @@ class GreylistChecks(ABC):
             spf_pass=spf_pass,
             helo=helo,
         )
-        return self._wait([mail], deadline, "single")[0]
+        return self._wait_one(mail, deadline)
 
     async def acheck(
         self,
@@ -195,7 +196,7 @@ class GreylistChecks(ABC):
         mails = to_mails(mails)
         if len(mails) > LIST_IN_FLIGHT:
             return self._sliced(mails, deadline).run()
-        return self._wait(mails, deadline, "all")
+        return self._wait_all(mails, deadline)
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """The asyncio version of `check_many`."""
@@ -276,17 +277,29 @@ class GreylistChecks(ABC):
 
     # ---- Waiting for the answers
 
-    def _wait(self, mails: list[Mail], deadline: float, form: Form) -> list[Verdict]:
-        """Submit the mails, and block until they have their verdicts."""
+    def _wait_one(self, mail: Mail, deadline: float) -> Verdict:
+        """Submit a list of one, and block until it has its verdict. It needs no `AnswerSheet`, which saves time."""
         self._check_may_wait("submit")
         end = time.monotonic() + self._answer_seconds(deadline)
-        done: SimpleQueue[None] = SimpleQueue()
-        sheet = AnswerSheet(mails, partial(done.put, None))
-        self._submit(sheet.put, mails, deadline, form, None)
+        mails = [mail]
+        arrived: SimpleQueue[Sequence[Answer]] = SimpleQueue()
+        self._submit(lambda _, answers: arrived.put(answers), mails, deadline, "single", None)
         try:
-            get_within(done, max(end - time.monotonic(), 0.0))
+            answers = get_within(arrived, max(end - time.monotonic(), 0.0))
         except Empty:
-            pass
+            answers = (self._overdue(mail),)
+        self._record(mails, answers)
+        if isinstance(answer := answers[0], Verdict):
+            return answer
+        raise answer
+
+    def _wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
+        """Submit the mails, and block until they have their verdicts."""
+        end = time.monotonic() + self._answer_seconds(deadline)
+        done = Flag()
+        sheet = AnswerSheet(mails, done.set)
+        self._submit(sheet.put, mails, deadline, "all", None)
+        done.wait(end - time.monotonic())
         return self._finish(sheet)
 
     def _finish(self, sheet: AnswerSheet) -> list[Verdict]:

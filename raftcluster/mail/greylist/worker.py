@@ -130,18 +130,21 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         ]
         connection.send_lists(lists, keeps_order=not is_awaited)
 
-    def _wait(self, mails: list[Mail], deadline: float, form: Form) -> list[Verdict]:
-        """Make the calls on the caller's thread, which spares them two switches to the connection's thread."""
+    def _wait_one(self, mail: Mail, deadline: float) -> Verdict:
+        """Make the call on the caller's thread, which spares it two switches to the connection's thread."""
         connection = self._lasting.connection()
-        if form == "single":
-            try:
-                kind, value = connection.wait(self._outgoing(mails[0], deadline))
-            except _UNSENT as error:
-                kind, value = ERROR, error
-            return [self._to_verdict(value) if kind == VALUE else self._without_node(connection, mails[0], value)]
+        try:
+            kind, value = connection.wait(self._outgoing(mail, deadline))
+        except _UNSENT as error:
+            return self._without_node(connection, mail, error)
+        return self._to_verdict(value) if kind == VALUE else self._without_node(connection, mail, value)
+
+    def _wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
+        """Make the calls on the caller's thread, as `_wait_one` does."""
+        connection = self._lasting.connection()
         check_deadline(deadline)
         sheet = AnswerSheet(mails, lambda: None)
-        parts = _valid_parts(mails, form, sheet.put)
+        parts = _valid_parts(mails, "all", sheet.put)
         answers_of_parts = connection.wait_lists([self._outgoing_list(columns, deadline) for _, columns, _ in parts])
         for (part, _, on_part), answers in zip(parts, answers_of_parts, strict=True):
             for answer in answers:
