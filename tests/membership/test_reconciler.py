@@ -6,6 +6,7 @@ import errno
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -226,6 +227,8 @@ def test_shutdown_is_retried_after_an_error(
     assert founder.ended == [why]
 
 
-def test_teardown_raises_unavailable_if_no_thread_can_start() -> None:
+def test_teardown_raises_unavailable_if_no_thread_can_start(tmp_path: Path) -> None:
+    node = Node.__new__(Node)
+    node._directory = SimpleNamespace(path=tmp_path)
     with no_more_threads(), pytest.raises(Unavailable, match="new thread"):
-        Node._on_destroyed(Node.__new__(Node))
+        node._on_destroyed()
