@@ -20,6 +20,7 @@ from tests.simulation.services.greylisting import GreylistChecker
 from tests.simulation.simulation import Simulation
 
 KEY = bytes(16)
+NOT_LINEARIZABLE = "none of these can follow"
 
 
 def test_checker_detects_a_read_without_quorum_confirmation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,11 +42,9 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("history_alone")
-@pytest.mark.parametrize("disabled", [(), ("ack_gate",)])
-def test_linearizability_check_detects_entries_acknowledged_before_fsync(disabled: tuple[str, ...]) -> None:
-    simulation = Simulation("objects", 0, disabled=disabled, options=Options(3, objects=True, disks=("fast",)))
+def cut_power_after_a_write(seed: int, *disabled: str) -> list[str]:
+    """Return the violations of a run in which a write is lost that was only on the leader's disk."""
+    simulation = Simulation("objects", seed, disabled=disabled, options=Options(3, objects=True, disks=("fast",)))
     scheduler = simulation.scheduler
     simulation.begin()
     scheduler.run(scheduler.time + 5.0, bool)
@@ -63,7 +62,14 @@ def test_linearizability_check_detects_entries_acknowledged_before_fsync(disable
         follower.image.crash()
         follower.crash(back_after=0.1)
     simulation.workload.finish()
-    assert ["none of these can follow" in each for each in simulation.checker.violations] == [True] * len(disabled)
+    return simulation.checker.violations
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("history_alone")
+def test_linearizability_check_detects_entries_acknowledged_before_fsync() -> None:
+    seed = failing_seed(lambda seed: cut_power_after_a_write(seed, "ack_gate"), NOT_LINEARIZABLE)
+    assert cut_power_after_a_write(seed) == []
 
 
 ADD_ITEM = vars(Queue)["_Queue__add"]
@@ -73,7 +79,6 @@ def _add_without_delay(queue: Any, item: str, state: Any, bound: int) -> Any:
     return ADD_ITEM(queue, item, replace(state, returns=None), bound)
 
 
-NOT_LINEARIZABLE = "none of these can follow"
 DEFECTS = {
     "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), NOT_LINEARIZABLE),
     "results are forgotten": (Ring, "get", lambda self, ident: None, "several results"),

@@ -1,5 +1,7 @@
 """Each check of the rollback detector is needed: without it, a simulated run or a scripted scenario fails."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from raftcluster.consensus.rollback_detector import CHECKS, RollbackDetector
@@ -156,3 +158,12 @@ def test_table_comparison_detects_divergence_caused_by_a_reused_term(disabled):
     is_reported = cluster.wait(PATIENCE, lambda: not rollbacks.silent_differences(nodes, [], ledgers))
     assert is_reported == (not disabled)
     assert rollbacks.diverged(nodes) == ([] if disabled else [cluster.nodes["n3"]])
+
+
+def test_simulation_sees_a_fork_in_the_ledgers_after_the_logs_are_compacted():
+    def compacted(*ledger):
+        replica = SimpleNamespace(journal=SimpleNamespace(first_index=9), engine=SimpleNamespace(commit_index=9))
+        return SimpleNamespace(replica=replica, ledger=lambda: ledger)
+
+    assert rollbacks.have_forked(compacted(1, 2), compacted(1, 3))
+    assert not rollbacks.have_forked(compacted(1, 2), compacted(1))
