@@ -145,7 +145,6 @@ def _nothing(site: Site) -> Arguments:
 
 READS: Final[dict[str, Case]] = {
     "backup": lambda site: {"path": site.folder / site.word()},
-    "query": lambda site: {"machine": "greylist", "read": lambda tables, now: now},
     "wait_ready": lambda site: {"seconds": 30.0},
     "config.at": lambda site: {"revision": site.admin.config.revision()},
     "config.diff": lambda site: {"first": site.admin.config.revision() - 1},
@@ -333,7 +332,7 @@ _REASONS: Final = {
         teardown.plan, teardown.progress, add, artefact, discover, greylist move-in, postfix check, postfix lines,
         preflight, push, setup, web revoke, web token, web withdraw""",
     "It is timed through the calls that are built on it.": """
-        propose, submit, submit_many, greylist.submit, greylist.submit_many, quarantine.capture""",
+        propose, query, submit, submit_many, greylist.submit, greylist.submit_many, quarantine.capture""",
     "It would remove the data that the other calls are timed with.": """
         Counter.clear, Dict.clear, Queue.clear, Set.clear""",
 }
