@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -31,6 +32,16 @@ def test_result_of_every_call_has_a_decoder():
     for call in CALLS.values():
         if call.api is not None and call.name not in ("config.schema", "config.values"):
             result_decoder(call.api)
+
+
+def test_call_that_records_an_author_names_that_parameter():
+    """The socket replaces the author with the caller's user only if the function that it runs has the parameter."""
+
+    def has_author(function):
+        return function is not None and "author" in inspect.signature(function).parameters
+
+    shared = [call for call in CALLS.values() if (call.workers or call.right) and call.run is not None]
+    assert [call.name for call in shared if has_author(call.api) and not has_author(call.run)] == []
 
 
 def test_decoder_restores_nested_records():

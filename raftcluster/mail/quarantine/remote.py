@@ -83,12 +83,12 @@ def _exported(extension: _Owner, *, id: str, author: str = "", deadline: float =
     return (message[begin : begin + _BLOCK_BYTES] for begin in range(0, len(message), _BLOCK_BYTES))
 
 
-def _released(extension: _Owner, **arguments: Any) -> Value:
-    return report_of(extension.quarantine.release_many, **arguments)
+def _released(extension: _Owner, *, author: str = "", **arguments: Any) -> Value:
+    return report_of(extension.quarantine.release_many, author=author, **arguments)
 
 
-def _discarded(extension: _Owner, **arguments: Any) -> Value:
-    return report_of(extension.quarantine.discard_many, **arguments)
+def _discarded(extension: _Owner, *, author: str = "", **arguments: Any) -> Value:
+    return report_of(extension.quarantine.discard_many, author=author, **arguments)
 
 
 def _census(extension: _Owner, *, after: str = "") -> Value:
