@@ -69,7 +69,7 @@ def test_node_does_not_leave_loopback_if_it_cannot_have_its_firewall(tmp_path, m
     monkeypatch.setattr("raftcluster.hosts.firewall.nft.shutil.which", lambda *_, **__: None)
     init(tmp_path)
     before = stored(tmp_path)
-    with pytest.raises(raftcluster.Refusal, match="nftables"):
+    with pytest.raises(raftcluster.Refusal, match=r"nftables.*set_firewall"):
         raftcluster.readdress(tmp_path, PUBLIC)
     assert stored(tmp_path) == before
     raftcluster.set_firewall(tmp_path, False)

@@ -20,7 +20,8 @@ from raftcluster.internal.system.directory_owner import as_caller, caller_identi
 SECONDS: Final = 20.0
 PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
 WITHOUT: Final = (
-    "or continue without it: --no-firewall (in Python firewall=False); then mutual TLS alone protects the port"
+    "or continue without it: --no-firewall (in Python firewall=False, or set_firewall for an existing node); "
+    "then mutual TLS alone protects the port"
 )
 
 Json = Any
