@@ -92,7 +92,7 @@ class Handler:
 
 
 def main(socket: str, host: str, port: int, maildir: str) -> None:
-    # While the node does not answer, mail is deferred, whatever the cluster's setting `on_unavailable` says.
+    # Mail that nobody decides is deferred, whatever the cluster's setting `on_unavailable` says.
     with Worker(socket, on_unavailable="defer") as worker:
         handler = Handler(worker, Maildir(maildir))
         worker.config.apply("smtpd/", handler.configure)

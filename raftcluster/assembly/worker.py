@@ -67,8 +67,9 @@ class Worker(RemoteNode):
                 checks also keep their own default deadlines.
             patience: How many seconds a call waits for a node that is down before it raises `NotRunning`. This also
                 applies to the calls of a handle. By default, a call waits until its deadline.
-            on_unavailable: The verdict of a check that the node does not answer. By default, the last known value of
-                the greylist setting of that name applies, and mail passes until the node has first been reached.
+            on_unavailable: The verdict of a check that nobody decides, because the node is down or has no quorum. By
+                default, the last known value of the greylist setting of that name applies, and mail passes until the
+                node has first been reached. With the setting `local`, a running node still decides by its own table.
 
         Raises:
             Rejected: `on_unavailable` is neither `pass` nor `defer`.

@@ -66,7 +66,8 @@ class GreylistChecks(ABC):
 
         If a worker's node is down or does not answer in time, authenticated mail passes. Other mail gets a `degraded`
         verdict that follows the worker's argument `on_unavailable`, or else the last known value of that setting. With
-        `local`, or if the application has never learned the setting, the mail passes.
+        `local`, or if the application has never learned the setting, the mail passes. The argument also wins over the
+        settings `pass` and `defer` if the node has no quorum.
 
         Each call waits for a commit, so a loop of calls is slow. For throughput, pass lists of about 500 mails to
         `check_many`, or make concurrent calls with `acheck` or from threads, which share their commits.

@@ -4,6 +4,9 @@ Like `Greylist.check`, a valid check returns a verdict even if the node does not
 passes. For other mail, the reason is logged, and the worker's argument `on_unavailable` applies. Without that argument,
 the last known value of the setting of that name does, and mail passes as long as none is known. The node counts such
 verdicts as soon as it is reachable again. A check with an `instance` counts only once, however often it is retried.
+
+The argument also replaces the node's own fallback, as when the node has no quorum. A verdict from the node's own table
+is a decision, and stands: otherwise one of two hosts would defer even known senders while the other one is down.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from raftcluster.mail.greylist.checking import Form, GreylistChecks
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
-from raftcluster.mail.greylist.reasons import AUTHENTICATED
+from raftcluster.mail.greylist.reasons import AUTHENTICATED, REASONS
 from raftcluster.mail.greylist.remote import (
     CHECK,
     CHECK_MANY,
@@ -137,7 +140,9 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
             kind, value = connection.wait(self._outgoing(mail, deadline))
         except _UNSENT as error:
             return self._without_node(connection, mail, error)
-        return self._to_verdict(value) if kind == VALUE else self._without_node(connection, mail, value)
+        if kind == VALUE:
+            return self._from_node(connection, [mail], value)[0]
+        return self._without_node(connection, mail, value)
 
     def _wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
         """Make the calls on the caller's thread, as `_wait_one` does."""
@@ -213,7 +218,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         """Pass on what a single check would return or raise for each of the valid mails that share this answer."""
         places, kind, value = answer
         if kind == VALUE:
-            callback(places, [self._to_verdict(value)] * len(places))
+            callback(places, self._from_node(connection, [mails[place] for place in places], value))
         elif isinstance(value, _UNDECIDED) and not _lacks_greylist(connection):
             callback(places, self._undecided(connection, [mails[place] for place in places], value))
         else:
@@ -243,17 +248,23 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
     def _call_back(self, callback: OnAnswers, connection: NodeConnection, mail: Mail, kind: int, value: Value) -> None:
         answer: Answer
         try:
-            answer = self._to_verdict(value) if kind == VALUE else self._without_node(connection, mail, value)
+            if kind == VALUE:
+                (answer,) = self._from_node(connection, [mail], value)
+            else:
+                answer = self._without_node(connection, mail, value)
         except RaftclusterError as error:
             answer = error
         callback(ONLY, (answer,))
 
-    def _to_verdict(self, value: Value) -> Verdict:
+    def _from_node(self, connection: NodeConnection, mails: list[Mail], value: Value) -> list[Verdict]:
+        """Return the verdicts for mails that share the node's answer `value`."""
         known, verdict = self._last
         if verdict is None or known != value:
             verdict = Verdict(*value)
             self._last = value, verdict
-        return verdict
+        if verdict.degraded and self._on_unavailable not in (None, verdict.action) and verdict.reason not in REASONS:
+            return self._fall_back(connection, mails, verdict.reason, "the cluster did not decide", verdict.reason)
+        return [verdict] * len(mails)
 
     def _without_node(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
         """Return the fallback verdict for a check that the node did not decide.
@@ -274,25 +285,26 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         return verdicts
 
     def _decide_alone(self, connection: NodeConnection, mails: list[Mail], error: RaftclusterError) -> list[Verdict]:
+        knows_settings = "without" in connection.last_facts
+        has_met_node = knows_settings or connection.about is not None
+        cause = "the node did not decide" if has_met_node else "this worker has never reached its node"
+        kind = type(error).__name__ if knows_settings else ""
+        return self._fall_back(connection, mails, error.code, f"{cause}: {error}", kind)
+
+    def _fall_back(
+        self, connection: NodeConnection, mails: list[Mail], reason: str, cause: str, kind: str
+    ) -> list[Verdict]:
+        """Return the verdicts for mails that nobody has decided. `cause` is logged once a minute for each `kind`."""
         if all(mail.authenticated for mail in mails):
             return [_AUTHENTICATED] * len(mails)
         about = connection.last_facts
-        if "without" in about:
-            action, delay, text = about["without"]
-            cause = "the node did not decide"
-            kind = type(error).__name__
-        else:
-            action = PASS
-            delay = _DEFAULTS.delay
-            text = _DEFAULTS.text
-            cause = "this worker has never reached its node" if connection.about is None else "the node did not decide"
-            kind = ""
+        action, delay, text = about.get("without", (PASS, _DEFAULTS.delay, _DEFAULTS.text))
         action = self._on_unavailable or action
         effect = "passes without greylisting" if action == PASS else "is deferred"
-        _warnings.warning(f"mail {effect}, because {cause}: {error}", kind=kind)
+        _warnings.warning(f"mail {effect}, because {cause}", kind=kind)
         text = about.get("text", text)  # In `without`, a node of 1.0 sends it as a format string.
         return [
-            _AUTHENTICATED if mail.authenticated else undecided(action, error.code, delay, text, mail.recipient)
+            _AUTHENTICATED if mail.authenticated else undecided(action, reason, delay, text, mail.recipient)
             for mail in mails
         ]
 
