@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 import raftcluster
-from raftcluster.cli import output
+from raftcluster.cli import listing, output
 from raftcluster.cli.common import (
     Commands,
     Duration,
@@ -45,6 +45,8 @@ _RULES = {
     "opted-out": "The lists say that the recipient has opted out.",
     "not-opted-in": "The lists say that the recipient has not opted in.",
 }
+
+_ENTRY_COLUMNS = ("effect", "kind", "pattern", "comment", "author", "node", "added_ms", "expires_ms", "expired", "file")
 
 entry_arguments = options(
     click.argument("effect", type=_EFFECT),
@@ -288,16 +290,15 @@ def show() -> None:
 
     An entry that does not match the mail that it appears to has a warning.
     """
-    output.result(list(pages(control().greylist.lists.show, "entries")), _show_entries)
+    found = pages(control().greylist.lists.show, "entries")
+    if output.is_json():
+        listing.as_json_array(found)
+    else:
+        listing.as_table(_ENTRY_COLUMNS, map(_with_warnings, found), remark="warning", if_empty="no entries")
 
 
-def _show_entries(entries: list[dict[str, Any]]) -> None:
-    if not entries:
-        output.echo("no entries")
-        return
-    rows = [{**each, "warning": raftcluster.list_warning(each["kind"], each["pattern"])} for each in entries]
-    has_warning = any(row["warning"] for row in rows)
-    output.records(*(rows if has_warning else entries)[0])(rows)
+def _with_warnings(entries: listing.Page) -> listing.Page:
+    return [{**each, "warning": raftcluster.list_warning(each["kind"], each["pattern"])} for each in entries]
 
 
 @lists.command()

@@ -10,7 +10,7 @@ import click
 import raftcluster
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, author, control, progress, reason_option
+from raftcluster.cli.common import Command, author, control, progress, reason_option, terminal_progress
 
 _SKIPPED_SHOWN = 20
 _COUNTS = {
@@ -58,7 +58,13 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     show = partial(_show, has_policy_server=bool(restriction))
     try:
         found = raftcluster.move_in(
-            client.greylist, predecessor, *sources, restriction=restriction, author=author(), **options
+            client.greylist,
+            predecessor,
+            *sources,
+            restriction=restriction,
+            author=author(),
+            progress=terminal_progress(),
+            **options,
         )
     except raftcluster.Incomplete as error:
         output.result(error.result, show)

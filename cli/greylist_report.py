@@ -5,15 +5,20 @@ from __future__ import annotations
 import os
 import stat
 import time
+from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
 from functools import partial
+from typing import TYPE_CHECKING
 
 import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Since, control, data_directory, progress
+from raftcluster.cli.common import Command, Since, control, data_directory, progress, terminal_progress
 from raftcluster.internal.system.directory_owner import as_reader
+
+if TYPE_CHECKING:
+    from raftcluster.types import Batch
 
 PERIOD_SECONDS = 7 * 86_400
 
@@ -49,7 +54,9 @@ def report(
         raise click.UsageError(f"--since must be before {output.moment(end * 1000)}")
     logs = partial(raftcluster.read_logs, data_directory()) if local else control().logs
     with as_reader("maillog/*") if local else nullcontext():
-        found = raftcluster.greylist_report(logs, since=since, until=until, limit=limit)
+        found = raftcluster.greylist_report(
+            lambda start: _with_progress(logs(start)), since=since, until=until, limit=limit
+        )
     if html is None:
         output.result(found, _print)
     elif html == "-":
@@ -64,6 +71,15 @@ def report(
         progress(f"warning: {warning}")
     if found["silent"]:
         ctx.exit(raftcluster.Unavailable.exit_code)
+
+
+def _with_progress(log: Iterable[Batch]) -> Iterator[Batch]:
+    show = terminal_progress()
+    count = 0
+    for batch in log:
+        count += len(batch.entries)
+        show(f"{count} entries of the mail log read")
+        yield batch
 
 
 def _write_private(path: str, text: str) -> None:

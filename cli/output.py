@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 import re
 import sys
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from itertools import chain, islice
-from typing import Any, TextIO, TypeVar
+from functools import cache
+from typing import Any, TextIO, TypeGuard, TypeVar, cast
 
 import click
 
@@ -20,7 +21,8 @@ JSON = "raftcluster.json"
 """The key in click's `meta` that records whether --json was given."""
 IF_NEEDED = "raftcluster.if_needed"
 """The key in click's `meta` that records whether --if-needed was given."""
-_STYLED_ROWS = 1_000  # rich would take minutes for a long list
+STYLED_ROWS = 1_000
+"""Maximum length of a table that rich draws. It would take minutes for a long one."""
 _TIMES = ("time", "since", "captured", "expires")
 """Fields that hold cluster time in milliseconds, in addition to those ending in `_ms`."""
 _CONTROLS = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -37,6 +39,12 @@ class Harmless(str):
 def echo(message: str | bytes = "", *, err: bool = False, nl: bool = True, color: bool | None = None) -> None:
     """Like `click.echo`, but escape control characters when writing to a terminal. Commands print through this."""
     click.echo(for_stream(sys.stderr if err else sys.stdout, message), err=err, nl=nl, color=color)
+
+
+def lines(texts: Iterable[str]) -> None:
+    """Print the lines with one write."""
+    if block := list(texts):
+        echo("\n".join(block))
 
 
 def for_stream(stream: TextIO | None, content: str | bytes) -> str | bytes:
@@ -114,7 +122,7 @@ def as_json(value: Any) -> None:
 
 def one_line(value: Any) -> str:
     """Return `value` as one line of JSON."""
-    return json.dumps(value, default=_from_bytes)
+    return _ENCODER.encode(value)
 
 
 def numbered(heading: str, steps: Iterable[str]) -> str:
@@ -122,50 +130,64 @@ def numbered(heading: str, steps: Iterable[str]) -> str:
     return "\n".join([f"{text(heading)}:", *(f"  {number}. {text(step)}" for number, step in enumerate(steps, 1))])
 
 
-def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable[Sequence[Cell]] = ()) -> None:
-    """Print a table, with numeric columns right-aligned.
-
-    `more` streams additional rows for a long table, which do not affect the column widths. It must be empty unless
-    `rows` has more than `_STYLED_ROWS` entries.
-    """
-    cells = [[text(cell) for cell in row] for row in rows]
-    right = [bool(rows) and all(type(row[n]) in (int, float) for row in rows) for n in range(len(columns))]
-    if len(rows) > _STYLED_ROWS or not _is_terminal(sys.stdout):
-        _plain_table(columns, cells, right, ([text(cell) for cell in row] for row in more))
+def table(columns: Sequence[str], content: Sequence[Sequence[Cell]]) -> None:
+    """Print a table, with numeric columns right-aligned. For one that is fetched in pages, see `listing`."""
+    cells = list(zip(*content, strict=True)) or [()] * len(columns)
+    if len(content) > STYLED_ROWS or not _is_terminal(sys.stdout):
+        _plain_table(columns, cells)
         return
     try:  # Imported here, because it is slow to import.
         from rich.console import Console
         from rich.table import Table
     except ImportError:  # the extra `cli` is not installed
-        _plain_table(columns, cells, right)
+        _plain_table(columns, cells)
         return
     shown = Table(box=None, pad_edge=False, header_style="bold")
-    for name, to_right in zip(columns, right, strict=True):
-        shown.add_column(text(name), justify="right" if to_right else "left", overflow="fold")
-    for row in cells:
-        shown.add_row(*row)
+    for name, each in zip(columns, cells, strict=True):
+        shown.add_column(text(name), justify="right" if _is_numeric(each) else "left", overflow="fold")
+    for row in content:
+        shown.add_row(*map(text, row))
     Console(markup=False, emoji=False, highlight=False, soft_wrap=False).print(shown)
 
 
 def records(*columns: str) -> Callable[[Sequence[Mapping[str, Any]]], None]:
     """Return a function that prints a list of records as a table, with one column for each field in `columns`."""
-    titles = [_title(column) for column in columns]
-    return lambda rows: table(titles, [[_value(column, row.get(column)) for column in columns] for row in rows])
+    titles = [title(column) for column in columns]
+    return lambda found: table(titles, list(zip(*(values(column, found) for column in columns), strict=True)))
 
 
-def long_records(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> None:
-    """Print any number of records as a table, streaming them. The first rows determine the column widths."""
-    titles = [_title(column) for column in columns]
-    # Later rows may be wider than their columns, so alignment alone does not show where a cell ends.
-    cells = ([_value(name, row.get(name)) for name in columns] for row in rows)
-    values = ([column(cell) if type(cell) is str else cell for cell in row] for row in cells)
-    first = list(islice(values, _STYLED_ROWS + 1))
-    table(titles, first, more=values)
+def values(name: str, found: Sequence[Mapping[str, Any]]) -> list[Cell]:
+    """Return the field `name` of each record, as a date if it holds a time."""
+    cells = [record.get(name) for record in found]
+    unit = _milliseconds_per_unit(name)
+    if not unit:
+        return cells
+    return [moment(cell * unit) if cell and type(cell) is int else _value(name, cell) for cell in cells]
 
 
-def facts(values: Mapping[str, Cell]) -> None:
+def layout(titles: Sequence[str], cells: Sequence[Sequence[Cell]]) -> str:
+    """Return the `%` format of a plain table's rows. `cells` has the cells of each column."""
+    return "  ".join(
+        f"%{'' if _is_numeric(each) else '-'}{max(map(len, [name, *_texts(each)]))}s"
+        for name, each in zip(titles, cells, strict=True)
+    )
+
+
+def rows(row_format: str, cells: Sequence[Sequence[Cell]]) -> None:
+    """Print rows in a format from `layout`. `cells` has the cells of each column."""
+    lines([(row_format % row).rstrip() for row in zip(*map(_texts, cells), strict=True)])
+
+
+def separable(cells: Sequence[Cell]) -> Sequence[Cell]:
+    """Return the cells of a column, with `column` applied to the strings among them."""
+    if _is_plain(cells) and "  " not in f" {' '.join(filter(None, cells))} ":
+        return cells
+    return [column(cell) if type(cell) is str else cell for cell in cells]
+
+
+def facts(named: Mapping[str, Cell]) -> None:
     """Print names and values, one pair per line."""
-    shown = {_title(name): text(_value(name, value)) for name, value in values.items()}
+    shown = {title(name): text(_value(name, value)) for name, value in named.items()}
     width = max(map(len, shown), default=0)
     for name, value in shown.items():
         echo(f"{name:<{width}}  {value or '-'}")
@@ -219,7 +241,7 @@ def _escaped(char: str) -> str:
 
 def moment(milliseconds: float) -> str:
     """Format milliseconds since the epoch as a local date and time, with the time zone name."""
-    return datetime.fromtimestamp(milliseconds / 1000, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(milliseconds / 1000))
 
 
 def stamp(seconds: float) -> str:
@@ -236,31 +258,43 @@ def address(record: Mapping[str, Any]) -> str:
     return f"[{host}]:{record['port']}" if ":" in host else f"{host}:{record['port']}"
 
 
-def _title(name: str) -> str:
+def title(name: str) -> str:
+    """Return the title under which the field `name` is shown."""
     return name.removesuffix("_ms").replace("_", " ")
 
 
 def _value(name: str, value: Cell) -> Cell:
-    """Format the value as a date if the field `name` holds a time, and otherwise return it unchanged.
-
-    A cluster time of 0 means "never", and yields None. Certificate validity dates (`not_...`) are in seconds rather
-    than milliseconds.
-    """
-    if isinstance(value, int | float):
-        if name.endswith("_ms") or name in _TIMES:
-            return moment(value) if value else None  # The time 0 stands for "never".
-        if name.startswith("not_"):
-            return moment(value * 1000)
+    """Format the value as a date if the field `name` holds a time, and otherwise return it unchanged."""
+    if isinstance(value, (int, float)) and (unit := _milliseconds_per_unit(name)):
+        return moment(value * unit) if value or unit > 1 else None  # The cluster time 0 stands for "never".
     return value
 
 
-def _plain_table(
-    columns: Sequence[str], cells: Sequence[Sequence[str]], right: Sequence[bool], more: Iterable[Sequence[str]] = ()
-) -> None:
-    widths = [max([len(name), *(len(row[n]) for row in cells)]) for n, name in enumerate(columns)]
-    for row in chain([columns], cells, more):
-        padded = [each.rjust(w) if r else each.ljust(w) for each, w, r in zip(row, widths, right, strict=True)]
-        echo("  ".join(padded).rstrip())
+@cache
+def _milliseconds_per_unit(name: str) -> int:
+    """Return 1 for a field that holds a cluster time, 1,000 for a certificate's date, and 0 for any other field."""
+    if name.endswith("_ms") or name in _TIMES:
+        return 1
+    return 1000 if name.startswith("not_") else 0
+
+
+def _plain_table(columns: Sequence[str], cells: Sequence[Sequence[Cell]]) -> None:
+    row_format = layout(columns, cells)
+    echo((row_format % tuple(columns)).rstrip())
+    rows(row_format, cells)
+
+
+def _texts(cells: Sequence[Cell]) -> Sequence[str]:
+    return cells if _is_plain(cells) else list(map(text, cells))
+
+
+def _is_plain(cells: Sequence[Cell]) -> TypeGuard[Sequence[str]]:
+    """Return True if all cells are strings that `text` leaves unchanged."""
+    return set(map(type, cells)) == {str} and "".join(cast("Sequence[str]", cells)).isprintable()
+
+
+def _is_numeric(cells: Sequence[Cell]) -> bool:
+    return bool(cells) and set(map(type, cells)) <= {int, float}
 
 
 def _is_records(value: Any) -> bool:
@@ -271,3 +305,6 @@ def _from_bytes(value: Any) -> str:
     if isinstance(value, bytes):
         return value.hex()
     raise TypeError(f"{type(value).__name__} is not JSON serializable")
+
+
+_ENCODER = json.JSONEncoder(default=_from_bytes)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache
 from typing import TYPE_CHECKING
 
 import click
 
 import raftcluster
-from raftcluster.cli import output
+from raftcluster.cli import listing, output
 from raftcluster.cli.common import (
     Command,
     Since,
@@ -24,10 +25,12 @@ from raftcluster.internal.records import plain
 from raftcluster.internal.system.directory_owner import as_reader
 
 if TYPE_CHECKING:
+    from raftcluster.mail.maillog.entry import MailLogEntry
     from raftcluster.types import Batch, Logged
 
 AUDIT_COLUMNS = ("time", "log", "number", "action", "subject", "author", "origin", "reason")
 LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left", "reason")
+_BLOCK_LINES = 1_000
 
 
 @click.command(cls=Command)
@@ -118,8 +121,7 @@ def logs(
         for batch in batches:
             _print_entries(batch.entries, all_nodes)
     else:
-        for line in (raftcluster.postgrey_lines if form == "postgrey" else raftcluster.postgreyreport_lines)(batches):
-            output.echo(line)
+        _print_lines(raftcluster.postgrey_lines if form == "postgrey" else raftcluster.postgreyreport_lines, batches)
     if silent:
         ctx.exit(raftcluster.Unavailable.exit_code)
 
@@ -154,15 +156,42 @@ def _with_notices(batches: Iterable[Batch], silent: set[str]) -> Iterator[Batch]
         yield batch
 
 
-def _print_entries(entries: Iterable[Logged], with_node: bool) -> None:
-    for node, logged in entries:
-        entry = logged.record()
-        if output.is_json():
-            output.as_json({"node": node, **entry})
-            continue
-        shown = [output.column(entry.get(name) or "-") for name in LOG_COLUMNS]
-        shown[-1] = output.text(entry.get("reason") or "-")  # The last column needs no escaping of spaces.
-        if entry.get("category", "greylisting") != "greylisting":
-            shown[-1] = f"{output.column(entry['category'])}: {output.text(entry.get('reason', ''))}"
-        begin = [output.stamp(entry["time"]), *([output.text(node)] if with_node else [])]
-        output.echo("  ".join([*begin, *shown]))
+def _print_lines(to_lines: Callable[[Iterable[Batch]], Iterable[str]], batches: Iterable[Batch]) -> None:
+    """Print the lines of the batches in blocks. No line is held back while the next batch is awaited."""
+    block: list[str] = []
+
+    def flush() -> None:
+        output.lines(block)
+        block.clear()
+
+    def flushed_batches() -> Iterator[Batch]:
+        for batch in batches:
+            yield batch
+            flush()
+
+    for line in to_lines(flushed_batches()):
+        block.append(line)
+        if len(block) == _BLOCK_LINES:
+            flush()
+    flush()
+
+
+def _print_entries(batch: Sequence[Logged], with_node: bool) -> None:
+    if output.is_json():
+        listing.as_json_lines([[{"node": node, **entry.record()} for node, entry in batch]])
+        return
+    entries = [entry for _, entry in batch]
+    stamp = cache(output.stamp)  # Neighboring entries often share their second.
+    cells: list[Sequence[output.Cell]] = [[stamp(int(entry.time)) for entry in entries]]
+    if with_node:
+        cells.append([node for node, _ in batch])
+    cells += [output.separable([str(getattr(entry, name) or "-") for entry in entries]) for name in LOG_COLUMNS[:-1]]
+    cells.append([_reason(entry) for entry in entries])
+    output.rows("  ".join(["%s"] * len(cells)), cells)
+
+
+def _reason(entry: MailLogEntry) -> str:
+    """Return the last column, which needs no escaping of spaces."""
+    if entry.category in ("greylisting", ""):
+        return entry.reason or "-"
+    return f"{output.column(entry.category)}: {entry.reason}"

@@ -2,30 +2,88 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
+import json
+from collections.abc import Callable, Iterator
+from itertools import chain, product
 
 import pytest
 
-from raftcluster.cli import greylist
-from raftcluster.cli.main import main
+from raftcluster.cli import listing, output
+
+PAGE_SIZES = [[], [0], [1], [0, 2, 0, 1], [300] * 6]
+PRINTERS = {
+    "table": lambda pages: listing.as_table(["sender", "last_ms"], pages),
+    "lines": listing.as_json_lines,
+    "array": listing.as_json_array,
+}
 
 
-@pytest.mark.parametrize("pages", [0, 1, 6])
-def test_greylist_triplet_output_is_streamed(
-    pages: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+def make_pages(sizes: list[int]) -> list[list[dict[str, object]]]:
+    numbers = iter(range(sum(sizes)))
+    return [[{"sender": f"é{next(numbers)}@", "last_ms": 0} for _ in range(size)] for size in sizes]
+
+
+@pytest.mark.parametrize("printer", PRINTERS.values(), ids=PRINTERS)
+def test_rows_are_printed_while_pages_are_fetched(
+    printer: Callable[..., None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    lines: list[str] = []
+    printed = 0
 
-    def show(after: str, **_: Any) -> dict[str, Any]:
-        lines.extend(capsys.readouterr().out.splitlines())
-        page = int(after or 0)
-        assert page * 300 - len(lines) <= 1_000
-        rows = [{"sender": f"s{page * 300 + number}", "last_ms": 0} for number in range(300 if pages else 0)]
-        return {"records": rows, "next": str(page + 1) if page + 1 < pages else ""}
+    def pages() -> Iterator[listing.Page]:
+        nonlocal printed
+        for number, page in enumerate(make_pages([300] * 8)):
+            printed += capsys.readouterr().out.count("@")
+            assert number * 300 - printed <= output.STYLED_ROWS
+            yield page
 
-    node = SimpleNamespace(greylist=SimpleNamespace(records=SimpleNamespace(show=show)))
-    monkeypatch.setattr(greylist, "control", lambda: node)
-    main(["greylist", "list"], standalone_mode=False)
-    lines.extend(capsys.readouterr().out.splitlines())
-    assert [line.split()[1] for line in lines] == ["sender", *(f"s{number}" for number in range(pages * 300))]
+    printer(pages())
+    assert printed + capsys.readouterr().out.count("@") == 2_400
+
+
+def test_slow_search_does_not_hold_back_its_first_rows(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(listing, "GATHER_SECONDS", 0)
+
+    def pages() -> Iterator[listing.Page]:
+        yield []
+        yield [{"sender": "ann"}]
+        assert capsys.readouterr().out == "sender\nann\n"
+        yield [{"sender": "bob"}]
+
+    listing.as_table(["sender"], pages())
+    assert capsys.readouterr().out == "bob\n"
+
+
+@pytest.mark.parametrize("sizes", PAGE_SIZES)
+def test_output_does_not_depend_on_the_pages(sizes: list[int], capsys: pytest.CaptureFixture[str]) -> None:
+    pages = make_pages(sizes)
+    rows = list(chain(*pages))
+    listing.as_json_array(pages)
+    assert capsys.readouterr().out == json.dumps(rows) + "\n"
+    listing.as_json_lines(pages)
+    assert capsys.readouterr().out == "".join(json.dumps(row) + "\n" for row in rows)
+    PRINTERS["table"](pages)
+    cells = [line.split() for line in capsys.readouterr().out.splitlines()]
+    assert cells == [["sender", "last"], *([row["sender"], "-"] for row in rows)]
+
+
+@pytest.mark.parametrize(("limit", "fetched"), [(1, 1), (3, 1), (4, 2), (100, 3), (None, 3)])
+def test_limit_fetches_no_needless_page(limit: int | None, fetched: int) -> None:
+    pages = make_pages([3, 3, 3])
+    source = iter(pages)
+    assert list(chain(*listing.limited(source, limit))) == list(chain(*pages))[:limit]
+    assert len(list(source)) == 3 - fetched
+
+
+def test_late_remark_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+    first = [{"name": "a", "warning": ""}] * (output.STYLED_ROWS + 1)
+    listing.as_table(["name"], [first, [{"name": "b", "warning": "take care"}]], remark="warning")
+    lines = capsys.readouterr().out.splitlines()
+    assert (lines[0], lines[-1]) == ("name", "b     take care")
+
+
+def test_column_is_escaped_like_each_of_its_cells() -> None:
+    texts = ["".join(each) for length in range(4) for each in product("a \x1b", repeat=length)]
+    for cells in product(texts, repeat=2):
+        assert list(output.separable(cells)) == [output.column(cell) for cell in cells]

@@ -31,7 +31,7 @@ from raftcluster.mail.greylist.machine.selection import TRIPLET, Selection
 from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN
 from raftcluster.mail.greylist.records import api as records_api
-from raftcluster.mail.greylist.records import record_file
+from raftcluster.mail.greylist.records import batch_spool, record_file
 from tests.support.local_host import LocalHost
 
 DELAY, WINDOW, LIFE = waits_of(Settings())
@@ -442,6 +442,38 @@ def test_large_import_is_split_into_bounded_commands(
     assert len(sizes) > 3
     assert max(sizes) < record_file.BATCH_BYTES + 2_000
     assert image(there) == image(host)
+
+
+def test_import_reads_its_file_once_and_reports_progress(
+    host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_records(host, greylist)
+    monkeypatch.setattr(record_file, "BATCH_ROWS", 20)
+    monkeypatch.setattr(batch_spool, "MEMORY_BYTES", 100)
+    path = write_export(tmp_path, greylist, "jsonl")
+    there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
+    said: list[str] = []
+
+    def progress(text: str) -> None:
+        said.append(text)
+        if text == "31 records read":
+            path.write_text("")
+
+    assert Greylist(there).records.load(path, progress=progress)["joined"] == 31
+    assert said == ["20 records read", "31 records read", "20 of 31 records imported", "31 of 31 records imported"]
+    assert image(there) == image(host)
+
+
+def test_only_a_large_import_needs_a_temporary_folder(
+    host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_records(host, greylist)
+    path = write_export(tmp_path, greylist, "jsonl")
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    assert greylist.records.load(path)["joined"] == 31
+    monkeypatch.setattr(batch_spool, "MEMORY_BYTES", 100)
+    with pytest.raises(Refusal, match="temporary file"):
+        greylist.records.load(path)
 
 
 def test_interrupted_import_can_be_retried(

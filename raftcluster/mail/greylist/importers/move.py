@@ -70,6 +70,7 @@ def move_in(
     restriction: str | None = None,
     author: str = "",
     reason: str = "",
+    progress: Callable[[str], None] | None = None,
 ) -> dict[str, Value]:
     """Import the records, whitelists and options of the previous greylister.
 
@@ -97,6 +98,7 @@ def move_in(
         restriction: The restriction with which Postfix queries this cluster, `Service.postfix_line`. If it is given,
             `main_cf` in the result has the lines that Postfix's main.cf needs.
         author, reason: Who makes the changes, and why. Both are kept in the audit trail.
+        progress: Called with a line of text after each batch of records.
 
     Returns:
         A dictionary that reports what was imported and what was skipped.
@@ -121,7 +123,8 @@ def move_in(
     allowed = Counter(
         ClientRecord.unpack(row).is_allowed(now, move.settings.auto_allow) for _, row in rows.clients.rows()
     )
-    forgotten = 0 if dry_run else move.take_records(rows, f"{passed.total() + inherited} records of {predecessor}")
+    description = f"{passed.total() + inherited} records of {predecessor}"
+    forgotten = 0 if dry_run else move.take_records(rows, description, progress or (lambda text: None))
     lists = move.take_lists()
     entries = move.take_entries()
     if found.unnamed:
@@ -249,7 +252,7 @@ class _Move:
             self._found.skip("records that are not exact triplets", error)
             rows.drop_inherited()
 
-    def take_records(self, rows: InventoryRows, description: str) -> int:
+    def take_records(self, rows: InventoryRows, description: str, progress: Callable[[str], None]) -> int:
         """Merge the records and clients into the cluster's tables.
 
         Returns how many were skipped because an earlier `forget` covers them.
@@ -258,7 +261,13 @@ class _Move:
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighboring keys share pages of the table, and neighboring times share rows of the expiry index.
         records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
-        forgotten = put_all(chain.from_iterable(records), partial(_put_throttled, api.put), why)["forgotten"]
+        counts = put_all(
+            chain.from_iterable(records),
+            partial(_put_throttled, api.put),
+            why,
+            lambda done: progress(f"{done} of {description} imported"),
+        )
+        forgotten = counts["forgotten"]
         clients = rows.clients.rows()
         while batch := [list(each) for each in islice(clients, BATCH_ROWS)]:
             forgotten += _put_throttled(api.put_clients, batch)[2]

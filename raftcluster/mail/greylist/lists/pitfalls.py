@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.mail.greylist.envelope.addresses import simple_sender
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import is_match
 from raftcluster.mail.greylist.lists.patterns import find_mistake, to_ascii, to_pattern
@@ -26,6 +27,8 @@ _OTHER_SYNTAX: Final = {
     r"\\<[\w(\[](?!.*\\>\$)|(?<=[\w)\]])\\>(?!\$)": r"\< and \> are not word boundaries here: write \b",
 }
 _ADDRESS: Final = re.compile(r"[0-9]+\.[0-9.]*|[0-9a-f]*:[0-9a-f:]*", re.IGNORECASE)
+_ORDINARY: Final = re.compile(r"(?:[a-z0-9._-]+@)?[a-z0-9.-]+")
+"""Matches an address or a name without any character that could be a mistake."""
 
 
 def list_warning(kind: str, pattern: str) -> str:
@@ -47,14 +50,7 @@ def list_warning(kind: str, pattern: str) -> str:
     if kind == rules.CLIENT_NAME and _ADDRESS.fullmatch(example):
         return "it is compared with the client's name, never with its address: write a network"
     if not is_expression:
-        with suppress(Rejected):
-            if mistake := find_mistake(kind, to_pattern(kind, pattern)):
-                return f"it {mistake.problem}: {mistake.remedy}"
-        seen = normal_sender(pattern).decode(errors="replace")
-        is_wider = (
-            kind == rules.SENDER and seen.rpartition("@")[0] != pattern.encode().lower().decode().rpartition("@")[0]
-        )
-        return f"it matches every sender that checks see as {seen}" if is_wider else ""
+        return _literal_warning(kind, pattern)
     if kind != rules.CLIENT_NAME and not example.partition("@")[2]:
         example = f"{example.removesuffix('@')}@example.org"
     for text in (example, f"a{example}"):
@@ -62,6 +58,19 @@ def list_warning(kind: str, pattern: str) -> str:
         if seen != text and is_match(pattern, text) and not is_match(pattern, seen):
             return f"it does not match {text}, which checks see as {seen}"
     return ""
+
+
+def _literal_warning(kind: str, pattern: str) -> str:
+    # A listing asks about every entry, and most need not be normalized to see that they have no pitfall.
+    if not _ORDINARY.fullmatch(pattern):
+        with suppress(Rejected):
+            if mistake := find_mistake(kind, to_pattern(kind, pattern)):
+                return f"it {mistake.problem}: {mistake.remedy}"
+    if kind != rules.SENDER or simple_sender(pattern):
+        return ""
+    seen = normal_sender(pattern).decode(errors="replace")
+    is_wider = seen.rpartition("@")[0] != pattern.encode().lower().decode().rpartition("@")[0]
+    return f"it matches every sender that checks see as {seen}" if is_wider else ""
 
 
 def _example(expression: str) -> str:

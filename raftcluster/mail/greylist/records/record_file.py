@@ -37,8 +37,10 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.incomplete import incomplete
 from raftcluster.internal.text_files import decode, not_text
 from raftcluster.mail.greylist import limits
-from raftcluster.mail.greylist.machine.record import HEAD, NODE, NODE_BYTES, Record, inspect_record
-from raftcluster.mail.greylist.machine.rules import Triplet, key_of, triplet_of
+from raftcluster.mail.greylist.machine.keys import pack_triplet
+from raftcluster.mail.greylist.machine.record import HEAD, NODE, NODE_BYTES, inspect_record
+from raftcluster.mail.greylist.machine.rules import key_of, triplet_of
+from raftcluster.mail.greylist.records.batch_spool import BatchSpool
 
 Format = Literal["jsonl", "csv"]
 MAGIC: Final = "raftcluster-greylist"
@@ -55,6 +57,9 @@ BATCH_BYTES: Final = 96 * core_limits.KIB
 _BLOCK_BYTES: Final = 64 * core_limits.KIB
 _HEADER: Final = (MAGIC, *"node time_ms network4 network6".split())
 _COLUMNS: Final = tuple("key network sender recipient first_ms last_ms expires_ms passed counters".split())
+_NO_TRIPLET: Final = ("", "", "")
+_JSON_SPACE: Final = " \t\r\n"
+_decode_json: Final = json.JSONDecoder().raw_decode
 _TRAILER: Final = ("records", "sha256")
 _FROM_CSV: Final[dict[str, Callable[[str], Any]]] = {
     **dict.fromkeys((MAGIC, "time_ms", "network4", "network6", "first_ms", "last_ms", "expires_ms", "records"), int),
@@ -96,7 +101,7 @@ def _export_lines(header: dict[str, Value], page: Callable[..., dict[str, Value]
     while True:
         found = page(after=after)
         for key, row in found["rows"]:
-            line = _json_line(key, row) if form == "jsonl" else _line(form, _COLUMNS, _fields(key, row))
+            line = _json_line(key, row) if form == "jsonl" else _line(form, _COLUMNS, [*shown(key, row).values()])
             digest.update(_raw(line))
             count += 1
             yield line
@@ -107,7 +112,13 @@ def _export_lines(header: dict[str, Value], page: Callable[..., dict[str, Value]
 
 
 def loaded(
-    path: str | os.PathLike[str], here: dict[str, Value], put: Put, author: str, reason: str, strict: bool = False
+    path: str | os.PathLike[str],
+    here: dict[str, Value],
+    put: Put,
+    author: str,
+    reason: str,
+    strict: bool = False,
+    progress: Callable[[str], None] | None = None,
 ) -> dict[str, Value]:
     """Import a file written by `exported`. See `Records.load` for the result, the errors and the other arguments.
 
@@ -124,17 +135,17 @@ def loaded(
         if faults <= FAULTS_NAMED:
             warnings.append(fault.message)
 
-    try:
-        with open(path, "rb") as file:
-            records = sum(1 for _ in _read(file, here, on_fault))
-            if warnings and not records:
-                raise Rejected(warnings[0], subject=warnings[0].partition(":")[0], remedy="nothing was imported")
-            file.seek(0)
-            why = [f"{records} records of {os.path.basename(path)}"[:200], author, reason]
-            counts = put_all(_read(file, here, lambda _: None), put, why)
-    except OSError as error:
-        text = f"{path}: {error.strerror or error}"
-        raise Refusal(text, subject=os.fspath(path), remedy="specify a readable file") from error
+    report = progress or (lambda text: None)
+    # Nothing is merged before the whole file is checked. Keeping its batches is much cheaper than parsing it again.
+    with BatchSpool() as spool:
+        for batch in _batches(_read_path(path, here, on_fault)):
+            spool.add(batch)
+            report(f"{spool.records} records read")
+        records = spool.records
+        if warnings and not records:
+            raise Rejected(warnings[0], subject=warnings[0].partition(":")[0], remedy="nothing was imported")
+        why = [f"{records} records of {os.path.basename(path)}"[:200], author, reason]
+        counts = _put_batches(spool.batches(), put, why, lambda done: report(f"{done} of {records} records imported"))
     if faults > FAULTS_NAMED:
         warnings.append(f"and {faults - FAULTS_NAMED} more lines")
     if not warnings:
@@ -153,40 +164,63 @@ def import_command(rows: list[list[Value]], why: Sequence[Value] | None, node: s
     return ["import", rows, origin]
 
 
-def put_all(rows: Iterable[Row], put: Put, why: list[Value] | None) -> dict[str, int]:
-    """Merge rows in commands of bounded size. Return the counts of `joined`, `expired` and `forgotten` rows."""
+def put_all(rows: Iterable[Row], put: Put, why: list[Value] | None, on_batch: Callable[[int], None]) -> dict[str, int]:
+    """Merge rows in commands of bounded size. Return the counts of `joined`, `expired` and `forgotten` rows.
+
+    After each command, `on_batch` is called with the number of rows so far.
+    """
+    return _put_batches(_batches(rows), put, why, on_batch)
+
+
+def _put_batches(
+    batches: Iterable[list[list[Value]]], put: Put, why: list[Value] | None, on_batch: Callable[[int], None]
+) -> dict[str, int]:
     total = [0, 0, 0]
-    for batch in _batches(rows):
+    for batch in batches:
         total = [before + more for before, more in zip(total, put(batch, why), strict=True)]
         why = None
+        on_batch(sum(total))
     return dict(zip(("joined", "expired", "forgotten"), total, strict=True))
 
 
 def shown(key: bytes, row: bytes) -> dict[str, Value]:
     """Return a record as a dictionary, with the keys that it has in JSON Lines."""
-    return dict(zip(_COLUMNS, _fields(key, row), strict=True))
+    first, last, expires, passed, nodes = HEAD.unpack_from(row)
+    end = HEAD.size + nodes * NODE.size
+    network, sender, recipient = _triplet_texts(row[end:])
+    return {
+        "key": key.hex(),
+        "network": network,
+        "sender": sender,
+        "recipient": recipient,
+        "first_ms": first,
+        "last_ms": last,
+        "expires_ms": expires,
+        "passed": passed,
+        "counters": [*map(list, _counters(row[HEAD.size : end]))],
+    }
 
 
-def _fields(key: bytes, row: bytes) -> list[Value]:
-    record = Record.unpack(row)
-    parts = [_text(part) for part in triplet_of(record.triplet) or (b"", b"", b"")]
-    return [key.hex(), *parts, record.first, record.last, record.expires, record.passed, _counters(record.counters)]
-
-
-def _counters(counters: Iterable[tuple[bytes, int, int]]) -> list[Value]:
-    return [[_text(node.rstrip(b"\0")), deferred, passed] for node, deferred, passed in counters]
+def _triplet_texts(packed: bytes) -> tuple[str, str, str]:
+    network, sender, recipient = triplet_of(packed) or (b"", b"", b"")
+    return _text(network), _text(sender), _text(recipient)
 
 
 @lru_cache(maxsize=1_024)  # Most records have one of a few sets of counters.
+def _counters(packed: bytes) -> tuple[tuple[str, int, int], ...]:
+    return tuple((_text(node.rstrip(b"\0")), deferred, passed) for node, deferred, passed in NODE.iter_unpack(packed))
+
+
+@lru_cache(maxsize=1_024)
 def _json_counters(packed: bytes) -> str:
-    return json.dumps(_counters(NODE.iter_unpack(packed)))
+    return json.dumps(_counters(packed))
 
 
 def _json_line(key: bytes, row: bytes) -> str:
     """Return the same data as `shown`, as a JSON line. Skipping the dictionary makes this about twice as fast."""
     first, last, expires, passed, nodes = HEAD.unpack_from(row)
     end = HEAD.size + nodes * NODE.size
-    network, sender, recipient = map(encode_basestring_ascii, map(_text, triplet_of(row[end:]) or (b"", b"", b"")))
+    network, sender, recipient = map(encode_basestring_ascii, _triplet_texts(row[end:]))
     return (
         f'{{"key": "{key.hex()}", "network": {network}, "sender": {sender}, "recipient": {recipient}, '
         f'"first_ms": {first}, "last_ms": {last}, "expires_ms": {expires}, "passed": {"true" if passed else "false"}, '
@@ -218,6 +252,17 @@ def _lines(file: BinaryIO) -> Iterator[tuple[int, str]]:
                 yield number, rest[:LINE_CHARACTERS]
             is_reported = True
             rest = ""
+
+
+def _read_path(
+    path: str | os.PathLike[str], here: dict[str, Value], on_fault: Callable[[Rejected], None]
+) -> Iterator[Row]:
+    try:
+        with open(path, "rb") as file:
+            yield from _read(file, here, on_fault)
+    except OSError as error:
+        text = f"{path}: {error.strerror or error}"
+        raise Refusal(text, subject=os.fspath(path), remedy="specify a readable file") from error
 
 
 def _read(file: BinaryIO, here: dict[str, Value], on_fault: Callable[[Rejected], None]) -> Iterator[Row]:
@@ -293,20 +338,28 @@ def _record(
     passed: bool,
     counters: Any,
 ) -> Row:
-    if not all(type(each) is int for each in (first, last, expires)) or type(passed) is not bool:
+    if not (type(first) is type(last) is type(expires) is int and type(passed) is bool):
         raise ValueError("has times that are not numbers, or `passed` is neither true nor false")
-    triplet = Triplet(_raw(network), _raw(sender), _raw(recipient))
-    if "'" in sender + recipient and key_of(triplet.pack()).hex() != key:  # Older versions did not guard formulas.
-        triplet = Triplet(*(_raw(_GUARD.sub("", each)) for each in (network, sender, recipient)))
-    packed = triplet.pack() if any(triplet) else b""
-    nodes = tuple((_raw(node).ljust(NODE_BYTES, b"\0"), deferred, passes) for node, deferred, passes in counters)
-    if not all(type(count) is int for _, *counts in nodes for count in counts) or any(
-        len(node) != NODE_BYTES or not node.strip(b"\0") for node, _, _ in nodes
-    ):
+    packed = (
+        pack_triplet(_raw(network), _raw(sender), _raw(recipient))
+        if (network, sender, recipient) != _NO_TRIPLET
+        else b""
+    )
+    if ("'" in sender or "'" in recipient) and key_of(packed).hex() != key:  # Older versions did not guard formulas.
+        packed = pack_triplet(*(_raw(_GUARD.sub("", each)) for each in (network, sender, recipient)))
+    nodes = [_packed_counter(*each) for each in counters]
+    row = b"".join((HEAD.pack(first, last, expires, passed, len(nodes)), *nodes, packed))
+    packed_key = bytes.fromhex(key)
+    inspect_record(packed_key, row)
+    return packed_key, row
+
+
+@lru_cache(maxsize=1_024, typed=True)
+def _packed_counter(node: str, deferred: int, passed: int) -> bytes:
+    label = _raw(node)
+    if not (type(deferred) is type(passed) is int and len(label) <= NODE_BYTES and label.strip(b"\0")):
         raise ValueError("has a counter without a valid node, or one that is not a number")
-    row = Record(first, last, expires, passed, nodes, packed).pack()
-    inspect_record(bytes.fromhex(key), row)
-    return bytes.fromhex(key), row
+    return NODE.pack(label, deferred, passed)
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[list[Value]]]:
@@ -343,10 +396,12 @@ def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> lis
     Raises `ValueError`, `TypeError` or `LookupError` for any other line.
     """
     if form == "jsonl":
-        found = json.loads(line)
+        found, end = _decode_json(line)  # This takes half as long as `json.loads`.
+        if line[end:].strip(_JSON_SPACE) or type(found) is not dict:
+            raise ValueError("is not a record")
         if len(found) != len(names):
             raise ValueError("does not have the fields of a record")
-        return [found[name] for name in names]
+        return [*map(found.__getitem__, names)]
     cells = _cells(line)
     if tag and cells.pop(0) != tag:
         raise ValueError(f"does not begin with {tag}")

@@ -70,10 +70,16 @@ class RemoteRecords(ApiPart):
 
     @draws_one_id
     def load(
-        self, path: str | os.PathLike[str], *, author: str = "", reason: str = "", strict: bool = False
+        self,
+        path: str | os.PathLike[str],
+        *,
+        author: str = "",
+        reason: str = "",
+        strict: bool = False,
+        progress: Callable[[str], None] | None = None,
     ) -> dict[str, Value]:
         """Read an export file in this process and import its records, as `Records.load` does."""
-        return loaded(path, self._internals.header(), self._internals.put, author, reason, strict)
+        return loaded(path, self._internals.header(), self._internals.put, author, reason, strict, progress)
 
     aload = twin(load)
 

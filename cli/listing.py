@@ -1,0 +1,85 @@
+"""Listings of any length. They are printed page by page, so the first rows come at once and memory stays flat.
+
+A page is formatted column by column and written in one piece. Doing either for each row costs several times as much.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from raftcluster.cli import output
+
+Page = Sequence[Mapping[str, Any]]
+
+GATHER_SECONDS: Final = 1.0
+"""How long a table waits for more rows before it fixes the widths of its columns."""
+
+
+def limited(pages: Iterable[Page], limit: int | None) -> Iterator[Page]:
+    """Yield the pages up to a total of `limit` records, and fetch no further one."""
+    for page in pages:
+        yield page[:limit]
+        if limit is not None:
+            limit -= len(page)
+            if limit <= 0:
+                return
+
+
+def as_json_lines(pages: Iterable[Page]) -> None:
+    """Print each record as a line of JSON."""
+    for page in pages:
+        output.lines(map(output.one_line, page))
+
+
+def as_json_array(pages: Iterable[Page]) -> None:
+    """Print what `output.as_json` would print for a list of all records."""
+    has_begun = False
+    for page in filter(None, pages):
+        output.echo((", " if has_begun else "[") + output.one_line(page)[1:-1], nl=False)
+        has_begun = True
+    output.echo("]" if has_begun else "[]")
+
+
+def as_table(columns: Sequence[str], pages: Iterable[Page], *, remark: str = "", if_empty: str = "") -> None:
+    """Print the records as a table, with one column for each field in `columns`. The first rows set the widths.
+
+    `remark` names a field that few records have. It comes last, and has a title only if one of the first rows has it.
+    `if_empty` is printed instead of a table without rows.
+    """
+    pages = iter(pages)
+    first, is_all = _first_rows(pages)
+    if if_empty and not first:
+        output.echo(if_empty)
+        return
+    titles = [output.title(name) for name in columns]
+    if remark:
+        columns = [*columns, remark]
+        titles.append(remark if any(row[remark] for row in first) else "")
+    cells = _cells(columns, first)
+    if is_all:
+        output.table(titles, list(zip(*cells, strict=True)))
+        return
+    layout = output.layout(titles, cells)
+    output.lines([(layout % tuple(titles)).rstrip()])
+    output.rows(layout, cells)
+    for page in pages:
+        output.rows(layout, _cells(columns, page))
+
+
+def _first_rows(pages: Iterator[Page]) -> tuple[Page, bool]:
+    """Return the records that determine the widths, and whether they are the whole listing."""
+    first: list[Mapping[str, Any]] = []
+    end = time.monotonic() + GATHER_SECONDS
+    for page in pages:
+        first += page
+        if len(first) > output.STYLED_ROWS or (first and time.monotonic() >= end):
+            return first, False
+    return first, True
+
+
+def _cells(columns: Sequence[str], page: Page) -> list[Sequence[output.Cell]]:
+    """Return the cells of each column."""
+    # Later rows may be wider than their columns, so alignment alone does not show where a cell ends.
+    return [output.separable(output.values(name, page)) for name in columns]
