@@ -9,7 +9,15 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.config import limits
 from raftcluster.config.change_chain import Proof, ProofPosition, prove, read_proof
-from raftcluster.config.machine import NAME, ChangePage, ConfigVersion, read_at, read_log, read_revision
+from raftcluster.config.machine import (
+    NAME,
+    ChangePage,
+    ConfigVersion,
+    read_at,
+    read_changed_keys,
+    read_log,
+    read_revision,
+)
 from raftcluster.config.rules import KeyFilter, any_key, check_prefix, check_revision
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import Host
@@ -23,6 +31,8 @@ A rollback without a prefix leaves them unchanged.
 """
 SHARED_FILE_NAME: Final = r"[^/.]*\.[^/]*$"
 """Pattern of the names below `files/` that are reserved for shared files. The other keys there are an application's."""
+RECENT_CHANGES: Final = 200
+"""Up to this many changes apart, two revisions are compared only in the keys that changed between them."""
 ROWS: Final = 100  # rows verified per step
 
 
@@ -62,13 +72,8 @@ def values_at(host: Host, revision: int, prefix: str) -> dict[str, ConfigVersion
     def read(after: str) -> list[ConfigVersion]:
         return host.query(NAME, lambda tables, _: read_at(tables, prefix, revision, after, KEYS))
 
-    def check_reached() -> None:
-        if revision > (last := newest_revision(host)):
-            raise Rejected(f"there is no revision {revision}", subject="revision", remedy=f"the newest is {last}")
-
     check_prefix(prefix)
-    check_revision(revision)
-    look_up(host, NAME, check_reached)
+    _check_reached(host, revision)
     found: dict[str, ConfigVersion] = {}
     after = ""
     while page := read(after):
@@ -79,8 +84,17 @@ def values_at(host: Host, revision: int, prefix: str) -> dict[str, ConfigVersion
 
 def differences(host: Host, first: int, second: int | None, prefix: str) -> list[Difference]:
     """Return the keys whose values differ between two revisions. See `Config.diff`."""
-    before = values_at(host, first, prefix)
-    after = values_at(host, newest_revision(host) if second is None else second, prefix)
+    check_prefix(prefix)
+    _check_reached(host, first)
+    last = newest_revision(host) if second is None else second
+    _check_reached(host, last)
+    low, high = sorted((first, last))
+    changed = host.query(NAME, lambda tables, _: read_changed_keys(tables, low, high, RECENT_CHANGES))
+    if changed is None:
+        before, after = (values_at(host, revision, prefix) for revision in (first, last))
+    else:
+        keys = sorted(key for key in changed if key.startswith(prefix))
+        before, after = (_versions_at(host, revision, keys) for revision in (first, last))
     pairs = [Difference(key, before.get(key), after.get(key)) for key in sorted(before.keys() | after.keys())]
     return [each for each in pairs if _packed(each.before) != _packed(each.after)]
 
@@ -112,6 +126,26 @@ def verify(host: Host) -> Proof:
 def newest_revision(host: Host) -> int:
     """Return the newest revision that this node has applied."""
     return host.query(NAME, lambda tables, _: read_revision(tables))
+
+
+def _check_reached(host: Host, revision: int) -> None:
+    """Raise `Rejected` unless the revision exists."""
+
+    def check() -> None:
+        if revision > (last := newest_revision(host)):
+            raise Rejected(f"there is no revision {revision}", subject="revision", remedy=f"the newest is {last}")
+
+    check_revision(revision)
+    look_up(host, NAME, check)
+
+
+def _versions_at(host: Host, revision: int, keys: Sequence[str]) -> dict[str, ConfigVersion]:
+    """Like `values_at`, for keys that have a history. Such a key is the first of those that begin with it."""
+
+    def read(key: str) -> list[ConfigVersion]:
+        return host.query(NAME, lambda tables, _: read_at(tables, key, revision, "", 1))
+
+    return {each.key: each for key in keys for each in read(key) if not each.deleted}
 
 
 def _packed(version: ConfigVersion | None) -> bytes:

@@ -388,6 +388,24 @@ def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: i
     return found
 
 
+def read_changed_keys(tables: ReadTables, first: int, last: int, limit: int) -> set[str] | None:
+    """Return the keys that changed after the revision `first`, up to `last`.
+
+    Returns None if there were more than `limit` changes, or if they are no longer all listed.
+    """
+    if last - first > limit or first < read_number(tables, DROPPED):
+        return None
+    keys: list[str] = []
+    for revision in range(first + 1, last + 1):
+        row = tables.get(CHANGES, NUMBER.pack(revision))
+        if row is None:
+            return None
+        keys += [key for key, _, _ in codec.unpack(row)[2]]
+        if len(keys) > limit:
+            return None
+    return set(keys)
+
+
 def read_revision_at(tables: ReadTables, time: int) -> int:
     """Return the revision that was current at the cluster time `time`, given in milliseconds.
 

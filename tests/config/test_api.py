@@ -452,3 +452,14 @@ def test_async_watch_can_outlive_its_event_loop(config: Config) -> None:
     watch = asyncio.run(begin())
     assert config.set("a", 1) == 1
     assert watch is not None
+
+
+def test_diff_of_recent_changes_equals_that_of_all_keys(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+    for key, value in [("a", 1), ("ab", 1), ("a/b", 1), ("a", None), ("b", 1), ("ab", 2), ("ab", 1), ("a", 2)]:
+        config.delete(key) if value is None else config.set(key, value)
+    revisions = range(config.revision() + 1)
+    cases = [(first, second, prefix) for first in revisions for second in (*revisions, None) for prefix in ("", "ab")]
+    recent = [config.diff(*case) for case in cases]
+    monkeypatch.setattr("raftcluster.config.history.RECENT_CHANGES", -1)
+    assert recent == [config.diff(*case) for case in cases]
+    assert any(recent)
