@@ -208,6 +208,18 @@ def test_greylist_commands_report_a_recorded_delivery_attempt(run: Run, node: Lo
     assert "records" in run("greylist", "stats").stdout
 
 
+@pytest.mark.slow
+def test_list_finds_the_same_triplets_whether_many_or_few_match(run: Run, node: LocalNode) -> None:
+    for number in range(1_500):
+        recipient = "rare@example.com" if number % 50 == 0 else "b@example.org"
+        node.greylist.check(client=f"91.{number // 250}.{number % 250}.7", sender="a@example.net", recipient=recipient)
+    everything = run("greylist", "list", "--json").stdout.splitlines()
+    assert len(everything) == 1_500
+    for domain in ("example.com", "example.org", "example.edu"):
+        found = run("greylist", "list", "--json", "--recipient-domain", domain).stdout.splitlines()
+        assert found == [line for line in everything if json.loads(line)["recipient"].endswith(domain)]
+
+
 def test_cli_exports_and_imports_greylist_records(run: Run, node: LocalNode, tmp_path: Path) -> None:
     for number in range(3):
         node.greylist.check(client=f"192.0.{number}.7", sender=f"s{number}x@example.net", recipient="b@example.org")

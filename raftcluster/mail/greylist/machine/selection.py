@@ -85,9 +85,9 @@ class Selection:
             return False
         if self._recipient is not None and self._recipient not in (recipient, rules.without_extension(recipient)):
             return False
-        return all(
-            domain is None or f".{rules.domain_of(address)}".endswith(f".{domain}")
-            for domain, address in zip(self._domains, (sender, recipient), strict=True)
+        sender_domain, recipient_domain = self._domains
+        return (sender_domain is None or _is_within(sender, sender_domain)) and (
+            recipient_domain is None or _is_within(recipient, recipient_domain)
         )
 
     def matches_network(self, network: bytes) -> bool:
@@ -121,3 +121,7 @@ class Selection:
     def _bytes(self, kind: str) -> bytes | None:
         pattern = self.named.get(kind)
         return None if pattern is None else b"" if pattern == "<>" else str(pattern).encode()
+
+
+def _is_within(address: bytes, domain: Value) -> bool:
+    return f".{rules.domain_of(address)}".endswith(f".{domain}")
