@@ -25,8 +25,7 @@ from raftcluster.internal.records import plain
 from raftcluster.internal.system.directory_owner import as_reader
 
 if TYPE_CHECKING:
-    from raftcluster.mail.maillog.entry import MailLogEntry
-    from raftcluster.types import Batch, Logged
+    from raftcluster.types import Batch, Logged, MailLogEntry
 
 AUDIT_COLUMNS = ("time", "log", "number", "action", "subject", "author", "origin", "reason")
 LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left", "reason")

@@ -12,8 +12,9 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.mail.greylist.records.api import RecordRows, Records
-from raftcluster.mail.greylist.records.record_file import Format, exported, loaded
+from raftcluster.mail.greylist.machine.record import HEAD, NODE
+from raftcluster.mail.greylist.records.api import RecordRows, Records, shown_selection
+from raftcluster.mail.greylist.records.record_file import Format, exported, loaded, shown
 
 CALLS: Final = CallTable()
 
@@ -50,6 +51,17 @@ class RemoteRecordRows(ApiPart):
     put_clients = CALLS.call(
         "greylist.records.put_clients", RecordRows.put_clients, is_brief=True, part=_rows, right="change"
     )[0]
+
+    def show_here(self, after: str, named: dict[str, str | None]) -> dict[str, Any]:
+        """Like `Records.show`, but select and unpack one page in this process. `read` is the size of that page."""
+        selection = shown_selection(named)
+        page = self.page(after=after)
+        found = [
+            shown(key, row)
+            for key, row in page["rows"]
+            if selection is None or selection.matches(key, row[HEAD.size + HEAD.unpack_from(row)[-1] * NODE.size :])
+        ]
+        return {"records": found, "next": page["next"], "read": len(page["rows"])}
 
 
 class RemoteRecords(ApiPart):
