@@ -28,7 +28,7 @@ NEEDS_NOTHING = _paths("""
     greylist: exemptions
     greylist.correspondents: submit
     maillog: flush read status write
-    members: features get list preferred
+    members: features list log preferred
     tokens: list
 """)
 """Calls about the host itself, which include its view of the membership."""
@@ -40,11 +40,10 @@ NEEDS_DATA = _paths("""
     greylist: explain renew_exemptions settings settings_history settings_revision stats
     greylist.lists: changes files part revision show test
     greylist.records: acts header page show
-    lease: list
     local_notes: get
-    members: facts log
-    notifications: last list
-    quarantine: describe headers is_malware list new_id search select settings show usage
+    members: facts get
+    notifications: last
+    quarantine: new_id settings usage
     teardown: progress
 """)
 NEEDS_QUORUM = _paths("""
@@ -55,12 +54,15 @@ NEEDS_QUORUM = _paths("""
     greylist.lists: add add_all drop put_file put_part remove
     greylist.records: forget put put_clients
     jobs: get put
+    lease: list
     notes: get set
     notes.table: watch
-    notifications: acknowledge advance cursor forget publish seek
+    notifications: acknowledge advance cursor forget list publish seek
     quarantine: capture configure discard discard_many release settings_after
+    quarantine: describe headers is_malware list search select show
     runs: add
 """)
+"""Changes, linearizable reads, and lookups of a message that the node does not know."""
 CHECKS = _paths("greylist: check check_many submit submit_many")
 WAITS = _paths("""
     : lease on_apply on_leader
