@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
 import shutil
 import signal
@@ -154,8 +155,9 @@ def test_commands_join_by_files_with_the_mail_that_arrived_after_the_request(clu
         assert_released_once(cluster, smtp, held)
 
 
-def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smtp):
-    fates = [(ours, theirs) for ours in ("held", "released", "discarded") for theirs in ("held", "released")]
+def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smtp, monkeypatch):
+    fates = list(itertools.product(("held", "released", "discarded", "released, then discarded in bulk"), repeat=2))
+    monkeypatch.setattr("raftcluster.mail.quarantine.machine.SINGLE_ACTS", 0)
     with start(standalone(tmp_path, "former")) as node:
         held = {hold(node, each): each for each in map(message, map(str, fates))}
         node.backup(tmp_path / "backup")
@@ -163,21 +165,25 @@ def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smt
         raftcluster.restore(tmp_path / name, tmp_path / "backup", node=name, listen=address())
         with start(tmp_path / name) as node:
             for ident, fate in zip(held, fates, strict=True):
-                if fate[side] == "released":
+                if fate[side].startswith("released"):
                     node.quarantine.release(ident, 1)
-                elif fate[side] == "discarded":
+                if fate[side] == "discarded":
                     node.quarantine.discard(ident)
+                elif fate[side].endswith("in bulk"):
+                    propose(node, ["discard-many", [bytes.fromhex(ident)], "", name, ""])
     with start(tmp_path / "mx1") as cluster:
         join(cluster, tmp_path / "mx2")
         with start(tmp_path / "mx2") as node:
             eventually(lambda: not is_merging(tmp_path / "mx2"))
-            for ident, fate in zip(held, fates, strict=True):
-                if fate == ("held", "held"):
-                    assert_released_once(node, smtp, {ident: held[ident]})
+            for ident, (ours, theirs) in zip(held, fates, strict=True):
+                if ours == "held" and not theirs.startswith("released"):
+                    assert_released_once(cluster, smtp, {ident: held[ident]})
                     continue
-                with pytest.raises(UnknownMessage if "discarded" in fate else AlreadyDelivered):
+                is_gone = ours == "discarded" or ("discarded" in ours and "discarded" in theirs)
+                with pytest.raises(UnknownMessage if is_gone else AlreadyDelivered):
                     cluster.quarantine.release(ident, 1)
-                assert file_of(node, ident).exists() == ("discarded" not in fate)
+                if "discarded" not in theirs:
+                    assert file_of(node, ident).exists() != is_gone
 
 
 def test_hosts_of_a_dismantled_cluster_form_another(cluster, host, start, smtp, tmp_path):

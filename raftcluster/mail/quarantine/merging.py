@@ -4,7 +4,8 @@ Only the records are merged, by the command `merge`. The messages stay where the
 copies as they do for new mail.
 
 Two hosts of a dismantled cluster may both know a message. A recipient who got it through either host counts as having
-it. If the cluster no longer has the record, its audit trail tells what became of the message.
+it. If either side no longer has the record, its audit trail tells who got the message. A discard counts only if the
+cluster has made it, because the joining host may have discarded its copy as a duplicate.
 """
 
 from __future__ import annotations
@@ -35,7 +36,9 @@ from raftcluster.mail.quarantine.machine import (
     QuarantineAct,
     RecordCopy,
     Release,
+    UnknownMessage,
     read_acts,
+    read_message,
     read_page,
     read_releases,
 )
@@ -46,6 +49,9 @@ from raftcluster.storage.directory import read_file, refusals, sync_directory
 
 _RELEASES_BYTES: Final = 32 * limits.KIB
 """Size above which the releases of a message lose their texts, so that its copy fits into a command."""
+_DELIVERIES: Final = "deliveries"
+"""The only key of a batch that has audit entries instead of records."""
+_BATCH_ACTS: Final = 50
 _INTERRUPTED: Final = "the release was interrupted, and the mail server may have accepted the message"
 
 
@@ -65,6 +71,24 @@ def record_batches(tables: ReadTables, time: int) -> Iterator[Value]:
         size += copy_bytes
     if batch:
         yield batch
+
+
+def delivery_batches(tables: ReadTables, time: int) -> Iterator[Value]:
+    """Yield the audit entries for the deliveries of messages whose records are gone, and so not in `record_batches`."""
+    acts = [
+        list(act)
+        for act in read_acts(tables, 0, limits.HISTORY_REVISIONS)
+        if act.what == "delivered" and _find(act.message, tables, time) is None
+    ]
+    for start in range(0, len(acts), _BATCH_ACTS):
+        yield {_DELIVERIES: [*acts[start : start + _BATCH_ACTS]]}
+
+
+def _find(ident: bytes, tables: ReadTables, now: int) -> HeldMessage | None:
+    try:
+        return read_message(tables, now, ident)
+    except UnknownMessage:
+        return None
 
 
 def _messages(tables: ReadTables, time: int) -> Iterator[HeldMessage]:
@@ -89,7 +113,7 @@ def _outcomes(releases: Sequence[Release]) -> list[Value]:
 
 
 class RecordMerge:
-    """Merges batches of `record_batches` on a running node.
+    """Merges batches of `record_batches` and `delivery_batches` on a running node.
 
     `folder` has the files of the messages that the node keeps itself, and `store` is its store if the node runs one.
     """
@@ -104,6 +128,9 @@ class RecordMerge:
         """Merge the batches. Idempotent. Raises `Unavailable`, `OutcomeUnknown` and storage errors."""
         acts = self._read_outcomes()
         for batch in batches:
+            if isinstance(batch, dict):
+                self._merge_deliveries([QuarantineAct(*each) for each in batch[_DELIVERIES]])
+                continue
             copies = [RecordCopy(*each) for each in batch]
             named = [each.id.hex() for each in copies if each.id in acts]
             gone = set(self._host.query(NAME, partial(read_unrecorded, named))) if named else set()
@@ -120,6 +147,15 @@ class RecordMerge:
                     if copy.id in expired:
                         self._delete_file(copy)
                 wanted = [self._with_new_id(copy) for copy in wanted if copy.id in taken]
+
+    def _merge_deliveries(self, acts: Sequence[QuarantineAct]) -> None:
+        """Add the deliveries in the former cluster's audit trail to the records that this cluster has."""
+        for ident in dict.fromkeys(act.message for act in acts):
+            if message := self._host.query(NAME, partial(_find, ident)):
+                # The copy has expired, so that it cannot bring back a message that is discarded in the meantime.
+                copy = RecordCopy(list(message.content), message.seal, message.captured, expires=0, releases=[])
+                copy = _with_deliveries(copy, [act for act in acts if act.message == ident])
+                propose(self._host, ["merge", [list(copy)], self._host.name])
 
     def _read_outcomes(self) -> dict[bytes, list[QuarantineAct]]:
         """Return the discards and deliveries in the cluster's audit trail, by message id."""
@@ -165,12 +201,13 @@ class RecordMerge:
 
 
 def _with_deliveries(copy: RecordCopy, acts: Sequence[QuarantineAct]) -> RecordCopy:
-    """Add the deliveries that the cluster's audit trail has for a message whose record it has removed."""
-    recipients = len(Content(*copy.content).envelope[-1])
+    """Add the deliveries that a cluster's audit trail has for a message whose record it has removed."""
+    recipients = Content(*copy.content).check().recipients
+    addresses = {number: each.address for number, each in enumerate(recipients, 1)}
     delivered = {
         act.recipient: list(Release(act.recipient, "delivered", since=act.time, deliveries=act.deliveries))
         for act in acts
-        if act.recipient <= recipients
+        if addresses.get(act.recipient) == act.address
     }
     return copy._replace(releases=list(({each[0]: each for each in copy.releases} | delivered).values()))
 
