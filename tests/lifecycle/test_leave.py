@@ -6,6 +6,7 @@ import itertools
 import os
 import shutil
 import signal
+import smtplib
 import subprocess
 import sys
 import threading
@@ -21,6 +22,7 @@ from raftcluster import Node
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal, TryAgain
 from raftcluster.internal import failpoints, limits
 from raftcluster.mail.quarantine.copies import copies
+from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import AlreadyDelivered
 from raftcluster.mail.quarantine.proposals import propose
@@ -281,6 +283,36 @@ def test_member_holds_mail_again_after_its_removal_was_refused(three, monkeypatc
     raftcluster.destroy_host(three.path(2), confirm="test", keep_data=True)
     with Node.open(three.path(2), quarantine=LMTP) as node:
         assert held(node) == {first, second}
+
+
+def test_forced_removal_does_not_wait_for_the_disks_of_the_members(three, monkeypatch):
+    hold(three[2])
+    counts = []
+    monkeypatch.setattr(Census, "count_only_on", lambda _, node_id: counts.append(node_id))
+    three[0].members.remove("mx2", force=True)
+    assert counts == []
+
+
+def test_suspended_node_still_removes_a_running_member(three):
+    ident = hold(three[2])
+    wait_for_copies(three, [ident])
+    three[0]._runtime.call(lambda replica: replica.suspend("only the members may change"))
+    with pytest.raises(raftcluster.Unavailable, match="only the members"):
+        three[0].config.set("shop/colour", "red")
+    three[0].members.remove("mx2")
+    assert [each.name for each in three[0].members.list()] == ["mx0", "mx1"]
+
+
+def test_mail_that_is_deferred_for_a_removal_does_not_count_as_a_fault_of_the_host(three):
+    node = three[2]
+    receiver = node._mail.quarantine.held_mail.receiver
+    propose(node._runtime, ["hand-over", node.id, node.name])
+    with (
+        smtplib.LMTP(*receiver.address, local_hostname="client.test") as client,
+        pytest.raises(smtplib.SMTPDataError, match="451"),
+    ):
+        client.sendmail("a@example.net", "b@example.org", "Subject: Hi\r\n\r\nHello\r\n")
+    assert receiver.job.failures == 0
 
 
 def test_host_that_was_down_at_its_removal_keeps_all_that_it_has(three):

@@ -26,7 +26,7 @@ from typing import Any, Final
 from aiosmtpd.lmtp import LMTP
 
 from raftcluster import codec
-from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.errors import RaftclusterError, Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.concurrency.jobs import Job, JobFailed
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
@@ -326,8 +326,9 @@ class _Handler:
     async def handle_exception(self, error: Exception) -> str:
         if not isinstance(error, RaftclusterError):
             log.error("a message was not held", exc_info=error)
-        # A client may hang up at any time, and a full quarantine has its own alarm.
-        if not isinstance(error, ConnectionError | QuarantineFull):
+        # A client may hang up at any time, and a full quarantine has its own alarm. `TryAgain` is a pause that the
+        # cluster has decided on, as during a removal, and an alarm would outlast it.
+        if not isinstance(error, ConnectionError | QuarantineFull | TryAgain):
             self._job.note_failure(error)
         return _deferral(self._deferrals, "451 4.3.0", str(error), cause=getattr(error, "code", ""))
 

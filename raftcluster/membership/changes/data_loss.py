@@ -78,31 +78,29 @@ def check_nothing_lost(losses: Sequence[DataLoss], remedy: str) -> None:
 
 
 def hand_over_files(
-    member: Member,
-    kinds: Sequence[CountedFiles],
-    seconds: float,
-    on_failure: ExitStack,
-    *,
-    force: bool,
-    can_pause: bool,
+    member: Member, kinds: Sequence[CountedFiles], seconds: float, on_failure: ExitStack, *, can_pause: bool
 ) -> None:
-    """Before a running member is removed, wait until the others have its files. Raises `TryAgain` unless `force`.
+    """Before a running member is removed, wait until the others have its files. Raises `TryAgain` on timeout.
 
     With `can_pause`, the member adds no `Divisible` files from now on, and the log records whether the others have all
     of them. The member needs to know that if it keeps its data. `on_failure` gets the callbacks that end the pause.
+
+    The removal does not depend on that record, because a node that refuses all other changes still changes the members.
+    Without the record, a member that keeps its data keeps all its files.
     """
     divisibles = [kind for kind in kinds if can_pause and isinstance(kind, Divisible)]
-    with outside_once(), suppress(*[RaftclusterError] if force else []):
-        pauses = [(kind, kind.begin_hand_over(member)) for kind in divisibles]
+    with outside_once():
+        pauses = []
+        with suppress(RaftclusterError):
+            for kind in divisibles:
+                pauses.append((kind, kind.begin_hand_over(member)))
         for kind, pause in pauses:
             on_failure.callback(_cancel_hand_over, kind, member, pause)
-        if force:  # Wait only for the copies that are under way.
-            losses = files_only_on(member, [kind for kind in kinds if kind in divisibles], min(seconds, POLL_INTERVAL))
-        else:
-            losses = files_only_on(member, kinds, seconds)
+        losses = files_only_on(member, kinds, seconds)
         check_nothing_lost(losses, f"keep {member.name} running, and try again when another member has fetched them")
-        for kind, pause in pauses:
-            kind.complete_hand_over(member, pause)
+        with suppress(RaftclusterError):
+            for kind, pause in pauses:
+                kind.complete_hand_over(member, pause)
 
 
 def _cancel_hand_over(kind: Divisible, member: Member, pause: int) -> None:
