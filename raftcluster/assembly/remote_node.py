@@ -186,9 +186,13 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         self._client.know(CALLS)
         return RemoteFiles(self._client)
 
-    @lazy_property
+    @property
     def _objects(self) -> RemoteObjects:
-        """What the handles of replicated objects use."""
+        """What the handles of replicated objects use. Pyright accepts only a real property for that of `ObjectHost`."""
+        return self._remote_objects
+
+    @lazy_property
+    def _remote_objects(self) -> RemoteObjects:
         from raftcluster.server.api import CALLS, RemoteObjects
 
         self._client.know(CALLS)
@@ -590,7 +594,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         self._callbacks.close()
         if "lease" in vars(self):
             internals(self.lease).close()
-        if "_objects" in vars(self):
+        if "_remote_objects" in vars(self):
             self._objects.close()
         lasting.close()
         if "config" in vars(self):
