@@ -61,7 +61,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
             raise invalid("on_unavailable", on_unavailable, 'give "pass" or "defer"')
         super().__init__(client)
         client.know(node_calls.CALLS)
-        self._on_unavailable = on_unavailable
+        self._on_unavailable: Literal["pass", "defer"] | None = on_unavailable
         self._callbacks = Followers()
 
     def _on_fork(self, was_connected: bool) -> None:

@@ -47,7 +47,7 @@ class Worker(RemoteNode):
     the code `without-mail`.
     """
 
-    _client: LastingClient
+    _client: LastingClient  # pyright: ignore[reportIncompatibleVariableOverride]
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Worker(RemoteNode):
         """
         super().__init__(LastingClient(path, timeout, patience, self._on_fork), on_unavailable)
         self._client.know(maillog.CALLS)
-        self.maillog = WorkerMailLog(self._client)
+        self.maillog = WorkerMailLog(self._client)  # pyright: ignore[reportAttributeAccessIssue]
         # A part registers the deadlines and errors of its calls, which `call` and `propose` need too.
         for part in ("config", "lease", "notifications", "greylist", "quarantine", "_objects"):
             getattr(self, part)

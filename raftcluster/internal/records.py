@@ -82,7 +82,7 @@ def _record_decoder(kind: Any) -> Decoder:
     The sender may run another release. Fields that only it knows are dropped, and those that it lacks get defaults.
     """
     hints = get_type_hints(kind)
-    is_tuple = issubclass(kind, tuple)
+    is_tuple = tuple in kind.__mro__
     names = kind._fields if is_tuple else [field.name for field in dataclasses.fields(kind)]
     decoders = {name: decoder(hints[name]) for name in names}
 

@@ -26,7 +26,9 @@ class RemoteLeases(Leases):
         super().__init__(self._remote_host, RemoteLines(client.lasting, NAME))
 
     # The groups may list the leases, but not read their table.
-    list, alist = CALLS.call("lease.list", Leases.list, right="read", sends_consistency=True)
+    list, alist = CALLS.call(  # pyright: ignore[reportAssignmentType]
+        "lease.list", Leases.list, right="read", sends_consistency=True
+    )
 
     def _on_fork(self, handle: Any) -> None:
         """Leave the leases to the parent of this forked process."""

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from types import ModuleType
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from raftcluster.errors import Rejected
 from raftcluster.extension import Extension
@@ -44,7 +44,7 @@ def expands_app(function: Callable[P, T]) -> Callable[P, T]:
 
     @wraps(function)
     def expanding(*arguments: P.args, **named: P.kwargs) -> T:
-        given: dict[str, Any] = named
+        given = cast("dict[str, Any]", named)
         if (app := given.pop("app", None)) is not None:
             for key, value in app_arguments(app).items():
                 if key in ("machines", "extensions") and isinstance(given.get(key), Iterable):

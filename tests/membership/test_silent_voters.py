@@ -93,7 +93,7 @@ def test_removal_does_not_wait_for_a_silent_voter_that_it_does_not_need(
 
 def test_leadership_is_not_transferred_to_a_silent_voter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with three_voters(tmp_path) as (leader, follower, silent):
-        monkeypatch.setattr("raftcluster.node.api.PING_TIMEOUT", 0.1)
+        monkeypatch.setattr("raftcluster.node.node.PING_TIMEOUT", 0.1)
         with silence(silent):
             for asked in (leader, follower):
                 with pytest.raises(Unavailable, match=f"{silent.name} does not answer"):

@@ -123,5 +123,6 @@ def test_bulk_release_of_an_unknown_message_is_incomplete_in_a_worker(site: Site
     for release in (quarantine.release_many, lambda ids: asyncio.run(quarantine.arelease_many(ids))):
         with pytest.raises(Incomplete, match="1 of 1 releases") as caught:
             release(["0" * 32])
-        assert [each["outcome"] for each in caught.value.result] == ["failed"]
-    assert quarantine.discard_many(["0" * 32]) == {"messages": 0, "claimed": []}
+        assert [each.outcome for each in caught.value.result] == ["failed"]
+    discarded = quarantine.discard_many(["0" * 32])
+    assert (discarded.messages, discarded.claimed) == (0, [])

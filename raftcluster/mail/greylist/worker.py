@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_client import WorkerBacklog
@@ -99,7 +99,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
     def __init__(self, client: StreamClient, on_unavailable: Action | None = None) -> None:
         super().__init__(client)
         self._lasting = client.lasting
-        self._on_unavailable = on_unavailable
+        self._on_unavailable: Action | None = on_unavailable
         # The last answer and its verdict, cached because simultaneous first attempts get identical answers.
         self._last: tuple[Value, Verdict | None] = ([], None)
 
@@ -299,7 +299,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
             return [_AUTHENTICATED] * len(mails)
         about = connection.last_facts
         action, delay, text = about.get("without", (PASS, _DEFAULTS.delay, _DEFAULTS.text))
-        action = self._on_unavailable or action
+        action = self._on_unavailable or cast("Action", action)
         effect = "passes without greylisting" if action == PASS else "is deferred"
         _warnings.warning(f"mail {effect}, because {cause}", kind=kind)
         text = about.get("text", text)  # In `without`, a node of 1.0 sends it as a format string.

@@ -126,6 +126,6 @@ class AnswerSheet:
             answers = [answer or overdue(mail) for mail, answer in zip(self.mails, answers, strict=True)]
         record(self.mails, answers)
         for answer in answers:
-            if type(answer) is not Verdict:
+            if isinstance(answer, BaseException):
                 raise answer
         return answers
