@@ -18,10 +18,13 @@ from tests.support.served import Served, ServedCluster
 USER, READERS, EDITORS = 61_000, 61_001, 61_002
 AS_USER = f"""
 import json, os, sys, encodings.idna, raftcluster, raftcluster.cli.variables, raftcluster.lifecycle.stopped_host
+import raftcluster.mail.maillog.api, raftcluster.mail.maillog.cluster_logs
 from click.testing import CliRunner
 from raftcluster.cli.main import main
 raftcluster.Service, raftcluster.Client, raftcluster.NodeHealth, dict(main.commands)  # The user may not read the code.
 directory, groups, commands = json.loads(sys.argv[1])
+with raftcluster.Client(directory) as client:
+    client.config, client.greylist, client.maillog  # Each part imports its code on first use.
 CliRunner().invoke(main, ["-C", directory, "status"])
 os.setgroups(groups), os.setgid({USER}), os.setuid({USER})
 done = [CliRunner().invoke(main, ["-C", directory, *each.split()], catch_exceptions=False) for each in commands]

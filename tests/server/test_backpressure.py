@@ -60,7 +60,7 @@ def test_sending_a_large_value_to_all_watchers_uses_bounded_memory(node, server,
     since = node.config.revision()
 
     async def receives(watch):
-        return (await anext(watch))["value"] == value
+        return (await anext(watch)).value == value
 
     async def main():
         async with AsyncExitStack() as stack, asyncio.timeout(120):

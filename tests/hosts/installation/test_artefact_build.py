@@ -148,7 +148,7 @@ def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch):
             return any(name.endswith(".so") for name in wheel.namelist())
 
     assert has_extension() == (native.EXTENSION is not None)
-    monkeypatch.setattr(own_wheel, "checksum", lambda: -1)
+    monkeypatch.setattr(native, "checksums", lambda: {"changed.py": -1})
     assert not has_extension()
 
 

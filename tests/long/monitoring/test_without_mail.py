@@ -64,7 +64,7 @@ def test_status_page_shows_only_members_and_alarms_when_mail_is_disabled(
         address = (member.host, member.port)
         listen = ("127.0.0.1", free_ports(1)[0])
         raftcluster.join(tmp_path / "app2", address=address, token=str(invitation), node="app2", listen=listen)
-        with Service(tmp_path / "app2", ready_seconds=60):
+        with Service(tmp_path / "app2", ready_seconds=60, give_up_vote=False):
             eventually(lambda: len(first.node.status()["voters"]) == 2)
             page.goto(f"{web.url}#token={web.token}")
             expect(page.locator("#summary")).to_contain_text("leads. 2 of 2 voters linked")
