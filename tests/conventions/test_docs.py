@@ -165,7 +165,7 @@ def test_run_script_help_lists_every_subcommand() -> None:
 
 
 def test_guides_use_only_the_verbs_that_the_help_lists() -> None:
-    for page in set(DOCS) - {Path("CHANGELOG.md")}:
+    for page in DOCS:
         used = set(re.findall(r"\./run ([a-z][\w-]*)", (checkout.ROOT / page).read_text()))
         assert used <= {"help", *_listed_verbs()}, page
 
