@@ -33,7 +33,7 @@ OBJECT_ROWS: Final = 1_000
 NOTIFICATIONS: Final = 200
 HELD_MESSAGES: Final = 200
 FILES: Final = 5
-"""These are the amounts of a usual site. Each triplet also leaves an entry in the mail log."""
+"""The amounts of a usual site. Each triplet also leaves an entry in the mail log."""
 BATCH: Final = 500
 SECONDS: Final = 60.0
 FIRST: Final = "mx1"

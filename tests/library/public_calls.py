@@ -17,7 +17,7 @@ RUN_THE_NODE = {
     *"files.alarms greylist.decided greylist.decided_many".split(),
     *"has_reported is_reconciled kill position".split(),  # Only the nodes of `testing.Cluster` have these.
 }
-"""These are no calls to the cluster. The process that runs a node uses them to start, serve and stop it."""
+"""Methods that are not calls to the cluster. The process that runs a node uses them to start, serve and stop it."""
 
 
 def calls_of(node: Any) -> list[str]:

@@ -45,7 +45,7 @@ class Host:
         self.running.callback(server.close)
 
     def change(self, way):
-        """Start the node anew, without its worker socket yet."""
+        """Start the node again, without its worker socket yet."""
         if way == "same data":
             self.backup = self.backup.with_name("latest.backup")
             self.node.backup(self.backup)

@@ -220,7 +220,7 @@ def access_findings(host: CheckedHost, login: Login, keys: str = "") -> tuple[Fi
         text = failure.message if failure is not None else f"no address is known for {host.name}"
         remedy = f"echo 'ADDRESS {host.name}' >> /etc/hosts, here; or enter it in DNS"
         if candidate.provenance:  # The word may be a typo, or a title in a file.
-            remedy += f"; if it is no host, correct its source ({candidate.provenance[0]})"
+            remedy += f"; if it is not a host, correct its source ({candidate.provenance[0]})"
         return _failed(text, remedy), _unknown(), _unknown()
     resolves = _passed(", ".join(candidate.addresses))
     if failure is not None and kind is not Failure.ACCOUNT:

@@ -2,7 +2,7 @@
 
 A worker outlives its node's cluster when the host is restored, recovered, or moved to another cluster. Each of these
 gives the cluster a new id. A position in a stream, a lease's token or a registered type then means nothing, or
-something else. Whoever remembers such a thing keeps a `ClusterBinding` with it, and makes the calls that rely on it
+something else. Code that remembers such a thing keeps a `ClusterBinding` with it, and makes the calls that rely on it
 under that binding. They are never sent to a node of another cluster, and raise `FellBehind` instead.
 
 A node in this process never changes its cluster, so its calls ignore bindings.
