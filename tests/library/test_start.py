@@ -377,7 +377,7 @@ def test_canceled_async_greylist_check_is_still_logged(site: Path, is_batch: boo
 
     with started(site, "voter") as (node, _):
         for is_on_thread in (False, True):
-            monkeypatch.setattr(node.greylist, "_needs_table_read", partial(bool, is_on_thread))
+            monkeypatch.setattr(node.greylist, "_may_block", partial(bool, is_on_thread))
             asyncio.run(cancel(node.greylist))
         with quorum(site, node):
             eventually(lambda: [entry.source for entry in node.maillog.read()].count("api") == 2)
