@@ -1,5 +1,6 @@
-# Three nodes in Kubernetes. docs/cluster/containers.md says how to make the secret and how to change this cluster,
-# and what has been tested. Postfix runs in other pods of this namespace, with the label raftcluster-client: "true".
+# Three nodes in Kubernetes. docs/cluster/containers.md says how to start them. README.md says how to change this
+# cluster, and what has been tested.
+# Postfix runs in other pods of this namespace, with the label raftcluster-client: "true".
 
 # The pods' DNS names, by which the nodes find each other.
 apiVersion: v1

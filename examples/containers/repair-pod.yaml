@@ -1,5 +1,5 @@
 # A pod with the volumes of a stopped node, for commands such as `raftcluster recover`. It runs no node.
-# docs/cluster/containers.md says how to use it. It has none of the nodes' labels, so no service leads to it.
+# README.md says how to use it. It has none of the nodes' labels, so no service leads to it.
 apiVersion: v1
 kind: Pod
 metadata:

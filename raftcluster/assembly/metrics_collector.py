@@ -45,8 +45,25 @@ class MetricsCollector:
     not fail the scrape: its metrics are left out, the reason is logged, and `raftcluster_collector_up` is 0. A registry
     takes one such collector, so give it all of your nodes.
 
-    In multiprocess mode, register it in the registry that you create for each scrape, not in `REGISTRY`. A scrape that
-    selects metrics with `name[]` must also name `raftcluster_collector_up`.
+    Add an alert for `raftcluster_collector_up`, whose label `source` is the position of the argument, from 0. A scrape
+    that selects metrics with `name[]` must also name that metric. A node that you open again is a new object, so it
+    needs a new collector.
+
+    A worker reports the metrics of its whole node. Let Prometheus scrape each node in only one way, or sums count it
+    twice. A scrape blocks while the node answers, at a worker for up to 3 seconds, so with asyncio run it in a thread.
+
+    In multiprocess mode, which is usual under gunicorn, register the collector in the registry that you create for
+    each scrape, not in `REGISTRY`:
+
+        from prometheus_client import CollectorRegistry, generate_latest, multiprocess
+
+        collector = raftcluster.MetricsCollector(worker)
+
+        def metrics_page():
+            registry = CollectorRegistry()
+            multiprocess.MultiProcessCollector(registry)
+            registry.register(collector)
+            return generate_latest(registry)
     """
 
     def __init__(self, *sources: Node | Service | Worker | Client) -> None:

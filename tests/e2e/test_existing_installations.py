@@ -122,7 +122,7 @@ def test_node_keeps_running_when_raftcluster_is_installed_twice(tmp_path: Path, 
         install_package(first, package)
 
         # The manual's commands hand the node over to the package.
-        section = (ROOT / "docs/cluster/upgrade.md").read_text().partition("## Hosts with two installations")[2]
+        section = (ROOT / "docs/cluster/backup.md").read_text().partition("## Hosts with two installations")[2]
         second.output_of("sh", "-ec", "\n".join(re.findall("mx1# (.*)", section)), timeout=240)
         code, _, said = site.command(*setup)
         assert code == 0, said

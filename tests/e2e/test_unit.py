@@ -152,7 +152,7 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
         host.write("/etc/resolv.conf", "")
         host.write("/usr/src/raftcluster/examples/raftcluster.service", unit_file.FILE.read_text())
         host.output_of("sh", "-ec", commands, timeout=240)
-        roster = (Path(__file__).parents[2] / "docs/cluster/roster.md").read_text()
+        roster = (Path(__file__).parents[2] / "docs/cluster/forming.md").read_text()
         (installation,) = re.findall(r"(?m)^ +(install .*secret)$", roster)
         host.output_of("sh", "-ec", f"cd /root; head -c 32 /dev/urandom | base64 >raftcluster.secret; {installation}")
         secret = installation.split()[-1]
@@ -164,7 +164,7 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
 
         # The manual's upgrade replaces the unit before the restart.
         remove_runtime_directory_setting(host, UNIT)
-        upgrade = Section("docs/cluster/upgrade.md", "Hosts with the Debian package or pip").block("daemon-reload")
+        upgrade = Section("docs/cluster/backup.md", "Hosts with the Debian package or pip").block("daemon-reload")
         with mounted_runtime_directory(host):
             host.output_of("sh", "-ec", "\n".join([*upgrade, "systemctl restart raftcluster"]))
 

@@ -655,7 +655,7 @@ def test_unreadable_secret_file_error_suggests_a_fix(closed: str, remedy: str) -
 def test_docs_and_systemd_unit_use_the_same_unix_group() -> None:
     root = Path(__file__).parents[2]
     groups = re.findall(r"(?m)^Group=(\w+)", (root / "examples/raftcluster.service").read_text())
-    assert re.findall(r"-g (\w+)", (root / "docs/cluster/roster.md").read_text()) == groups
+    assert re.findall(r"-g (\w+)", (root / "docs/cluster/forming.md").read_text()) == groups
 
 
 @pytest.mark.slow

@@ -1,6 +1,6 @@
 """Small clusters of real processes: one node that grows under load, two nodes, and four nodes.
 
-The tests check what docs/cluster/members.md and two-hosts.md say about clusters of these sizes.
+The tests check what docs/cluster/members.md says about clusters of these sizes.
 
 No sender waits long enough to pass, so every decision of the cluster is a deferral, with another status than
 one by `on_unavailable`.

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import subprocess
 import sys
+import textwrap
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -20,7 +22,6 @@ from raftcluster.extension import Extension, Metric
 from raftcluster.storage import log
 from raftcluster.testing import Cluster
 from raftcluster.transport.link import Link
-from tests.support import checkout
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -144,11 +145,10 @@ for _ in range(2):
 """
 
 
-def test_multiprocess_example_in_the_manual_serves_node_and_application_metrics(
+def test_multiprocess_example_in_the_docstring_serves_node_and_application_metrics(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    blocks = (checkout.ROOT / "docs/cluster/monitoring.md").read_text().split("```")
-    (example,) = (block for block in blocks if "MultiProcessCollector" in block)
+    example = textwrap.dedent(inspect.getdoc(MetricsCollector).partition("not in `REGISTRY`:")[2])
     monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
     program = MULTIPROCESS_PROGRAM.format(example=example)
     pages = subprocess.check_output([sys.executable, "-c", program, cluster.worker(0).path], text=True, timeout=60)

@@ -14,7 +14,7 @@ import pytest
 
 from tests.e2e.containers.kubernetes import CLIENT, SERVICE_ADDRESS, Kubernetes, Pod, kubernetes
 from tests.e2e.containers.mail_flow import all_mail_is_checked, offer_new_mail
-from tests.e2e.containers.page import printed
+from tests.e2e.containers.page import README, printed
 from tests.e2e.daemons.postfix import Postfix, SystemLog
 from tests.support.manifests import Manifests
 
@@ -67,8 +67,8 @@ def output_of(pod: Pod, command: str, stdin: bytes = b"") -> bytes:
 
 
 def in_pod(heading: str, containing: str) -> str:
-    """Return the command that the manual has `kubectl exec` run, without its redirection."""
-    (line,) = (each for each in printed(heading, containing).splitlines() if containing in each)
+    """Return the command that the README has `kubectl exec` run, without its redirection."""
+    (line,) = (each for each in printed(heading, containing, README).splitlines() if containing in each)
     return line.partition(" -- ")[2].partition(" < ")[0]
 
 
@@ -112,6 +112,6 @@ def test_only_surviving_pod_is_recovered(tmp_path: Path) -> None:
         output_of(repair, in_pod(heading, "recover --confirm"))
         repair.deleted.set()
         cluster.wait(lambda: repair.is_gone, "the pod for the repair is gone")
-        for claim in printed(heading, "delete pvc").partition("delete pvc")[2].split():
+        for claim in printed(heading, "delete pvc", README).partition("delete pvc")[2].split():
             shutil.rmtree(cluster.claims / claim)
         assert_all_pods_vote_and_have_the_setting(cluster)

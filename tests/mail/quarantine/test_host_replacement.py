@@ -1,4 +1,4 @@
-"""Hosts are emptied one at a time, as docs/cluster/roster.md says, and no held message is lost."""
+"""Hosts are emptied one at a time, as docs/cluster/forming.md says, and no held message is lost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When one of two hosts fails, the other behaves as docs/cluster/two-hosts.md describes."""
+"""When one of two hosts fails, the other behaves as docs/cluster/members.md describes."""
 
 from __future__ import annotations
 
