@@ -3,7 +3,7 @@
     python digest.py SETTINGS send     Run this from a timer on every host. The cluster sends each digest once.
     python digest.py SETTINGS serve    Run this on every host, behind a reverse proxy with TLS.
 
-docs/mail/digest.md says how to install it, and digest.toml explains the settings.
+README.md says how to install it, and digest.toml explains the settings.
 """
 
 import argparse

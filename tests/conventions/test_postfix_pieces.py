@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.mail_hosts.sites.pieces import Piece, all_pieces, pieces_in
-from tests.e2e.mail_hosts.sites.recipes import CONNECTING, QUARANTINE, RECIPES, TABLES
+from tests.e2e.mail_hosts.sites.recipes import CONNECTING, QUARANTINE, RECIPES
 from tests.support.checkout import ROOT
 
 CONTAINERS = "docs/cluster/containers.md"
 JUDGED_ELSEWHERE = {
-    Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_forced_table_upload_ignores_warnings_but_not_errors",
     Piece(
         CONNECTING, "unix:private/"
     ): "test_policy_line.py::test_smtpd_connects_to_a_policy_socket_inside_the_queue_directory",

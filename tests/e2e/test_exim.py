@@ -19,7 +19,7 @@ from tests.support import checkout
 from tests.support.helpers import eventually
 from tests.support.name_server import NameServer
 
-PAGE = (checkout.ROOT / "docs/mail/exim.md").read_text()
+PAGE = (checkout.ROOT / "docs/mail/postfix.md").read_text()
 CACHE = Path("/var/cache/raftcluster-tests/exim")
 USER = 64_025
 BOX, COLLEAGUE = "box@site.test", "colleague@site.test"
@@ -61,7 +61,7 @@ def unpacked() -> Path:
 @contextmanager
 def exim(hosts: Hosts, log: Path, fallback: str = "action=DUNNO") -> Iterator[Path]:
     """Run it on the first host, which alone knows its user. Yields the folder of its queue."""
-    (recipe,) = re.findall(r"(?s)\n## Add the recipe\n.*?```\n(.*?)```", PAGE)
+    (recipe,) = re.findall(r"(?s)\n## Exim\n.*?```\n(.*?)```", PAGE)
     recipe = recipe.replace("action=DUNNO", fallback)
     for name, rest in ("passwd", f"{USER}::/:/bin/false"), ("group", ""):
         entries = f"Debian-exim:x:{USER}:{rest}\n{Path('/etc', name).read_text()}"

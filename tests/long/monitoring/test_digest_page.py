@@ -1,6 +1,6 @@
 """The page of the digest in Chromium.
 
-`PICTURE=docs/screenshots/digest.png ./run test --part browser -k 'digest and picture'` renews the manual's picture.
+`PICTURE=docs/screenshots/digest.png ./run test --part browser -k 'digest and picture'` renews the README's picture.
 """
 
 from __future__ import annotations
