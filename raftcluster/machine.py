@@ -66,6 +66,12 @@ class StateMachine(Protocol):
        wait for a node or a worker raises `Rejected`.
     5. A key is at most 511 bytes and a value at most 80 MiB. A packed result is at most 16 KiB, because every node
        stores it. A command that exceeds one of these limits is rejected.
+
+    A state machine may also define `inspect(table, key, value)`, which raises for a malformed row, so that `raftcluster
+    verify` finds that row.
+
+    A node refuses a program that lacks one of its state machines. If the code of one is lost, close all nodes, replace
+    the content of `machines.json` in each data directory with `{}`, and open them without it. Its rows stay unused.
     """
 
     @property

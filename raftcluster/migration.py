@@ -33,6 +33,24 @@ class Migration:
     `old` runs until all members have been started with this migration. From then on `new` runs, on the rows that `old`
     left behind.
 
+    While a replicated class is migrated, a call raises `TryAgain` with the code `not-enabled` if the running version
+    would lose or change a part of it:
+
+    * A newer caller is refused until the switch if it passes an added argument, an added member of an enum, a literal
+      or a union, a value that the old type does not accept, or an added field. The exception is a field that has its
+      constant default, in a version without `upgrade=`.
+    * An older caller is refused after the switch if it passes a value that the new type does not accept, a record that
+      has since gained a field, or a dropped field that is not at its default. It can still read a row that has only
+      gained fields.
+    * Either caller is refused if its type cannot hold every possible result, or if the command takes or returns the
+      values of a table that `upgrade=` converts.
+
+    A repetition in `once` gets the outcome of the first attempt, so give a refused command a new id. If the first
+    attempt has returned values of the other version, the repetition raises `OutcomeUnknown` with the subject `result`.
+
+    A node without other members accepts a higher schema without a migration. The new version must then apply old
+    commands exactly as the old one did, because the node may replay its log.
+
     Raises:
         Rejected: Neither `old` nor `new` is given, one of them is not a state machine instance, their names differ, the
             schema of `new` is not greater than that of `old`, or the name or the new schema is invalid.

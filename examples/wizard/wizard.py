@@ -3,7 +3,7 @@
     python wizard.py FOLDER run NAME ADDRESS:PORT    Run the product. Other hosts will reach it at that address.
     python wizard.py FOLDER STEP [WORD ...]          Take one of the steps of `Wizard` in the running product.
 
-docs/python/wizard.md explains it. It needs aiosmtpd.
+docs/python/tutorial.md explains it. It needs aiosmtpd.
 """
 
 import argparse

@@ -98,6 +98,14 @@ class Node(CoreNode):
     A call that changes something fails with `Unavailable` if it was not applied, with `OutcomeUnknown` if it may have
     been, and with `Rejected` if it never will be. In a cluster without mail, the node lacks `greylist`, `files`,
     `quarantine` and `maillog`.
+
+    A signal handler may call the node, unless it has interrupted a local read of a single row: then its call raises
+    `Unavailable`. To keep the memory use low, start the process with `MALLOC_ARENA_MAX=2` and
+    `MALLOC_MMAP_THRESHOLD_=262144`. The node signs certificates in a child process, so a frozen program needs
+    `set_interpreter`.
+
+    The node's threads queue up to 10,000 log records, and `close` waits up to 5 s for that queue. Your own loggers are
+    not queued. If you log in a command or in a callback of `submit`, use a `logging.handlers.QueueHandler`.
     """
 
     greylist: Greylist

@@ -68,6 +68,11 @@ class ServiceProcess(Stoppable):
     The child also closes the node if this program ends without leaving the block, even by SIGKILL. It is not affected
     by signals such as SIGTERM and Ctrl-C, or by the end of a thread or a fork. Nothing restarts it: if it dies, `wait`
     raises `NotRunning`, and the program should exit, so that its service manager restarts both.
+
+    A child that hangs is killed 20 s after this program's end, which loses no acknowledged change. The child reads none
+    of the environment variables of `serve`. Its errors keep their class, or become the nearest one of
+    `raftcluster.errors`. A fork can use `worker`, but `wait`, `stop` and leaving the block concern the node only in the
+    process that has entered it.
     """
 
     worker: Worker

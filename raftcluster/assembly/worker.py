@@ -45,6 +45,14 @@ class Worker(RemoteNode):
 
     If the cluster was created without mail, the calls of `greylist`, `quarantine` and `maillog` raise a `Refusal` with
     the code `without-mail`.
+
+    A worker has one socket for each thread that calls at the same time, and keeps 16 of them afterward. Signal handlers
+    and destructors may call it. `greylist.lists` and `greylist.records` are imported at their first use, so read these
+    attributes before a `chroot`.
+
+    A change without an `author` is recorded under the worker's user id. A function that you give to `config.apply` sees
+    a change within 0.5 s. A call without a deadline, such as `status`, waits up to 120 s for a node that hangs. After a
+    restart of the node, pending calls are repeated, and a greylist check without an `instance` may then count twice.
     """
 
     _client: LastingClient  # pyright: ignore[reportIncompatibleVariableOverride]

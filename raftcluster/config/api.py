@@ -331,6 +331,11 @@ class Config:
         such as dates, are checked only by the processes that registered the type, and only for their own changes. A
         logged warning names the fields with such strings.
 
+        A type is refused if it contains itself, has a class without a JSON Schema (such as `Path` with msgspec), has a
+        dict whose keys have a pattern, a length or a format, or uses a keyword such as `allOf` or `not`. Use a string
+        or a validator instead. Write the `int` keys of a dict as strings, and a set as a list. A prefix cannot lie
+        below another one that has a type.
+
         Args:
             prefix: The part of the keys before their last `/`.
             model: A msgspec struct or a pydantic model.

@@ -87,7 +87,7 @@ def test_node_under_gunicorn_outlives_workers_and_ends_with_the_master(tmp_path:
 @pytest.mark.nightly
 def test_service_of_the_guide_runs_on_three_hosts_with_one_capability(hosts: Hosts) -> None:
     """`setpriv` gives the product the user and the capability that systemd would."""
-    (text,) = python_pages.blocks("mail-product", "ini")
+    (text,) = python_pages.blocks("tutorial", "ini")
     unit = configparser.ConfigParser()
     unit.read_string(text.replace("\\\n", ""))
     service = unit["Service"]

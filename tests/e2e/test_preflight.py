@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import importlib.util
 import json
+import sys
+import textwrap
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -20,6 +22,7 @@ from tests.e2e.hosts import Hosts
 from tests.e2e.machines import Machine
 from tests.e2e.node import COMMAND
 from tests.support.helpers import eventually
+from tests.support.python_pages import PRODUCT_FILES
 
 NUMBERS = (1, 2, 3, 4)
 FIREWALL = (
@@ -166,6 +169,25 @@ def test_firewall_table_left_by_a_previous_node_does_not_fail_preflight(site: Pr
     site.machines[2].output_of("nft", FIREWALL)
     code, report, said = site.command("preflight", "mx2.test", "mx3.test")
     assert (code, list(failed(report))) == (16, [("mx2.test", "firewall")]), said
+
+
+@pytest.mark.nightly
+def test_wizard_of_the_tutorial_finds_and_checks_the_hosts(site: PreflightMachines) -> None:
+    one, two, _, _ = site.machines.values()
+    nodes = "".join(f" node {{\n ring0_addr: mx{number}.test\n }}\n" for number in (2, 3))
+    one.write("/etc/corosync/corosync.conf", f"nodelist {{\n{nodes}}}\n")
+    program = PRODUCT_FILES["preflight.py"] + textwrap.dedent(f"""
+        from pathlib import Path
+
+        login = raftcluster.Login(user="root", identity=Path("{KEYS}/id"), known_hosts=Path("{KEYS}/known_hosts"))
+        hosts = suggested_hosts()
+        print(*hosts, *problems(hosts, login), sep="\\n")
+    """)
+    assert one.output_of(sys.executable, "-c", program, timeout=250).split() == ["mx2.test", "mx3.test"]
+
+    two.output_of("nft", FIREWALL)
+    lines = one.output_of(sys.executable, "-c", program, timeout=250).splitlines()
+    assert "nft insert rule inet filter input tcp dport 9777 accept" in lines
 
 
 @pytest.mark.nightly

@@ -24,17 +24,11 @@ import pytest
 from raftcluster import Node, Worker, init, testing
 from raftcluster.errors import Rejected
 from tests.support import python_pages
-from tests.support.clusters import Cluster
 from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
 from tests.support.local_host import LocalHost
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
-
-JOIN = "raftcluster.join("
-"""Only the program for the second host contains this."""
-STARTS = "class Starts("
-"""Only the program that counts its starts contains this."""
 
 
 @pytest.fixture(autouse=True)
@@ -76,43 +70,16 @@ def in_the_first_block(page: str) -> str:
 
 
 def test_embedding_example_creates_and_opens_a_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    source = "".join(each for each in programs("embed") if JOIN not in each and STARTS not in each)
-    source += "".join(programs("child-process"))
+    source = program("embed", "existing_node")
     (port,) = free_ports(1)
-    run(source, {}, **{"/var/lib": str(tmp_path), "9777": str(port)})
-    assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
-
-
-def test_single_node_example_persists_data_across_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    (port,) = free_ports(1)
-    here = {'"data"': repr(str(tmp_path / "data")), "9777": str(port)}
-    names: dict[str, Any] = {"__name__": "embedder"}
     for _ in range(2):
-        run(program("embed", STARTS), names, **here)
-    assert capsys.readouterr().out == "1\n2\n"
-    assert not names["node"].has_mail
-
-
-def test_join_example_adds_a_second_node_to_the_cluster(tmp_path: Path) -> None:
-    (port,) = free_ports(1)
-    with Cluster(tmp_path, 1) as cluster:
-        (first,) = cluster.nodes.values()
-        here = {
-            "/var/lib/shop": str(tmp_path / "second"),
-            "shop/4.2": first.members.list()[0].product,
-            '"app1.example.org", 9777': f'"127.0.0.1", {cluster.ports[0]}',
-            "9777": str(port),
-        }
-        names: dict[str, Any] = {}
-        run(program("embed", JOIN), names, **here)
-        names["join_the_cluster"](first.members.invite("app2.example.org"))
-        with Node.open(tmp_path / "second", ready_seconds=60.0) as second:
-            eventually(lambda: len(second.status()["voters"]) == 2, what="the second host votes")
+        run(source, {}, **{"/var/lib": str(tmp_path), "9777": str(port)})
+        assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
 
 
 @pytest.mark.parametrize(
     ("page", "first_lines"),
-    [("configuration", []), ("leases", ["scanning invoices", "scanning letters"]), ("notifications", [])],
+    [("configuration", []), ("leases", ["scanning invoices", "scanning letters"])],
 )
 def test_examples_print_their_documented_output(
     page: str, first_lines: list[str], capsys: pytest.CaptureFixture[str]
@@ -126,10 +93,9 @@ def test_mail_examples_print_the_documented_output(capsys: pytest.CaptureFixture
     source = in_the_first_block("mail")
     (closed_port,) = free_ports(1)
     names: dict[str, Any] = {"eventually": eventually}
-    logged = '    eventually(lambda: "You have won" in str(list(node.maillog.read())))\n'
+    logged = '    eventually(lambda: "e@example.org" in str(list(cluster[0].maillog.read())))\n'
     run(source + logged, names, **{"10026": str(closed_port)})
     assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
-    assert names["text"] == "example.org\n"
 
 
 SERVICE = """
@@ -167,7 +133,7 @@ def test_service_serves_a_worker_until_a_signal_handler_stops_it(tmp_path: Path)
 def test_asyncio_example_shuts_down_on_a_signal(tmp_path: Path, number: int, code: int) -> None:
     init(tmp_path / "data", cluster="shop", node="a", listen=("127.0.0.1", *free_ports(1)), mail=False)
     # A shell ignores SIGINT in background jobs, and their children inherit that.
-    command = ["env", "--default-signal=INT", sys.executable, "-c", program("asyncio", "await_stop")]
+    command = ["env", "--default-signal=INT", sys.executable, "-c", program("embed", "await_stop")]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as child:
         try:
             assert child.stdout.readline() == "ready\n"

@@ -1,4 +1,4 @@
-"""The files and commands of docs/python/mail-product.md run as printed, in real processes.
+"""The files and commands of docs/python/tutorial.md run as printed, in real processes.
 
 tests/e2e/test_python_tutorial.py runs the page's installation, and test_mail_product_hosts.py beside it its service.
 """
@@ -25,9 +25,9 @@ from tests.support.terminals import SECONDS, Terminals
 
 pytestmark = pytest.mark.slow
 
-TEXT = python_pages.text("mail-product")
+TEXT = python_pages.text("tutorial")
 FILES = python_pages.PRODUCT_FILES
-_, EACH_OF_THREE, FOURTH_TERMINAL, _ = python_pages.blocks("mail-product", "sh")
+_, EACH_OF_THREE, FOURTH_TERMINAL, _ = python_pages.blocks("tutorial", "sh")
 (DEFAULTS,) = python_pages.blocks("own-service", "ini")
 SHORTEN_DELAY, LOWER_LIMIT, CHECK = FOURTH_TERMINAL.splitlines()
 GREYLISTED, ACCEPTED, LIMITED = re.findall(r"`(\d{3} \d\.\d\.\d.*?)`", TEXT)

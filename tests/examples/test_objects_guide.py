@@ -1,7 +1,6 @@
-"""The programs of docs/python/tutorial.md and of the pages on objects run as printed, and do what the pages say.
+"""The programs of the pages on objects and on errors in docs/python/ run as printed, and do what the pages say.
 
-tests/e2e/test_python_tutorial.py runs the tutorial's installation and its three hosts, and test_queue_guide.py runs the
-page on queues.
+test_queue_guide.py runs the programs about queues.
 """
 
 from __future__ import annotations
@@ -9,37 +8,23 @@ from __future__ import annotations
 import asyncio
 import inspect
 import re
-import subprocess
 import sys
 import textwrap
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import pytest
 
 import raftcluster
-from raftcluster.objects import Dict, Queue, RateExceeded, RateLimit, Table, command, named, rows
+from raftcluster.objects import Dict, RateExceeded, RateLimit, Table, command, rows
 from raftcluster.testing import Cluster
 from tests.objects.hosts import ObjectHost
-from tests.support import checkout, python_pages
-from tests.support.children import Child
-from tests.support.helpers import eventually, free_ports
-from tests.support.python_pages import (
-    APP_OPTION,
-    DIALOGUE,
-    HOST,
-    IN_TERMINALS,
-    LIMITS,
-    MAKE_SECRET,
-    PYTEST,
-    STATUS,
-    TEST,
-)
-from tests.support.terminals import Terminals
+from tests.support import python_pages
+from tests.support.helpers import eventually
+from tests.support.python_pages import LIMITS, PRODUCT_FILES
 
 SECONDS = 60.0
 
@@ -52,7 +37,7 @@ def run(source: str, module: ModuleType) -> None:
 
 @pytest.fixture
 def limits(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    """The tutorial's `limits.py`, which the other pages can import."""
+    """The manual's `limits.py`, which the other pages can import."""
     module = ModuleType("limits")
     monkeypatch.setitem(sys.modules, "limits", module)
     run(LIMITS, module)
@@ -75,7 +60,7 @@ def load(limits: ModuleType, monkeypatch: pytest.MonkeyPatch) -> Load:
 
 
 def needs_node(source: str) -> bool:
-    return "(node)" in source or "node.lease" in source
+    return "(node)" in source
 
 
 def finish(page: ModuleType, node: Any) -> None:
@@ -92,51 +77,22 @@ def start(real_nodes: None) -> Iterator[Callable[..., Cluster]]:
         yield lambda *machines: stack.enter_context(Cluster(1, *machines, mail=False, replay=False))
 
 
-@pytest.mark.nightly
-@pytest.mark.slow
-def test_tutorial_test_file_passes(tmp_path: Path) -> None:
-    (tmp_path / "limits.py").write_text(LIMITS)
-    (tmp_path / "test_limits.py").write_text(TEST)
-    (tmp_path / ".venv").symlink_to(sys.prefix)
-    done = subprocess.run(["sh", "-c", PYTEST], cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "1 passed" in done.stdout
+@pytest.fixture
+def errors(load: Load, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    """The page on errors, which imports the tutorial's `shared.py`."""
+    shared = ModuleType("shared")
+    monkeypatch.setitem(sys.modules, "shared", shared)
+    run(PRODUCT_FILES["shared.py"], shared)
+    return load("errors")
 
 
-def ask(terminal: Child, line: str) -> str:
-    terminal.tell(line)
-    return terminal.line(SECONDS)
-
-
-@pytest.mark.slow
-def test_three_node_tutorial_prints_the_documented_output(tmp_path: Path, limits: ModuleType) -> None:
-    host = HOST
-    for number, port in enumerate(free_ports(3), start=1):
-        host = host.replace(f":977{number}", f":{port}")
-    (tmp_path / "host.py").write_text(host)
-    (tmp_path / "limits.py").write_text(LIMITS)
-    subprocess.run(["sh", "-c", MAKE_SECRET], cwd=tmp_path, check=True)
-
-    with Terminals(tmp_path) as terminals:
-        first, second, third = hosts = [terminals.start(command) for command in IN_TERMINALS]
-        assert [each.line(SECONDS) for each in hosts] == ["ready"] * 3
-        for terminal, (typed, answer) in zip(hosts, DIALOGUE, strict=True):
-            assert ask(terminal, typed) == answer
-        eventually(lambda: len(raftcluster.Client(tmp_path / "mx1/control.sock").status()["voters"]) == 3)
-        assert "mx3" in terminals.run(STATUS).stdout
-
-        first.kill()
-        assert ask(second, "anna 4") == "6"
-        first = terminals.start(IN_TERMINALS[0])
-        assert first.line(SECONDS) == "ready"
-        assert ask(first, "anna 1") == "5"
-
-        third.process.stdin.close()  # This is Ctrl-D.
-        assert third.process.wait(SECONDS) == 0
-        terminals.start(f"raftcluster -C mx3 serve {APP_OPTION} --workers mx3/workers.sock")
-        with raftcluster.Worker(tmp_path / "mx3/workers.sock") as worker:
-            assert limits.Limits(worker, deadline=SECONDS).take("anna", 2) == 3
-        assert ask(first, "anna 0") == "3"
+def test_first_class_refuses_a_user_over_the_limit_for_an_hour(limits: ModuleType) -> None:
+    host = ObjectHost(limits.Limits)
+    assert limits.Limits(host).take("anna", 60) == 40
+    with pytest.raises(limits.OverLimit):
+        limits.Limits(host).take("anna", 60)
+    host.advance(3600)
+    assert limits.Limits(host).take("anna", 60) == 40
 
 
 @pytest.mark.slow
@@ -150,7 +106,7 @@ def test_pytest_fixture_in_the_testing_guide_starts_a_cluster(raft_cluster: Call
 
 def test_built_in_object_examples_give_the_documented_results(load: Load, start: Callable[..., Cluster]) -> None:
     page = load("ready-made")
-    node = start(page.Users, page.Blocked, page.Visits, page.Recipients, page.Jobs, page.Errors)[0]
+    node = start(page.Users, page.Blocked, page.Visits, page.Recipients)[0]
     finish(page, node)
     assert page.quota == 100
     assert page.users.table.expires("guest") is not None
@@ -159,8 +115,6 @@ def test_built_in_object_examples_give_the_documented_results(load: Load, start:
     assert page.count == 1
     assert page.visits.get("/about") == 1000
     assert page.left == 97
-    assert len(page.Jobs(node)) == 0
-    assert len(page.Errors(node)) == 0
 
 
 def test_two_rate_limiters_have_independent_counters(load: Load, start: Callable[..., Cluster]) -> None:
@@ -191,12 +145,6 @@ def test_mailbox_example_keeps_a_total_for_each_user(load: Load) -> None:
     assert mailboxes.total("ann") == 0
 
 
-def test_sales_example_keeps_a_running_total(load: Load) -> None:
-    page = load("tables")
-    sales = page.Sales(ObjectHost(page.Sales))
-    assert [sales.sell(3), sales.sell(4)] == [3, 7]
-
-
 def test_index_example_finds_orders_by_customer(load: Load) -> None:
     page = load("tables")
     orders = page.Orders(ObjectHost(page.Orders))
@@ -206,52 +154,45 @@ def test_index_example_finds_orders_by_customer(load: Load) -> None:
     assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
 
 
-def test_command_examples_give_the_documented_results(
-    load: Load, limits: ModuleType, start: Callable[..., Cluster]
-) -> None:
+def test_seat_example_books_each_seat_once(load: Load) -> None:
     page = load("commands")
-    node = start(page.Seats, limits.Limits)[0]
-    seats = page.Seats(node)
+    seats = page.Seats(ObjectHost(page.Seats))
     seats.book(7, "anna")
-    with pytest.raises(raftcluster.Rejected, match="seat 7 is taken"):
+    with pytest.raises(page.SeatTaken, match="seat 7 is taken"):
         seats.book(7, "ben")
     assert seats.free([6, 7, 8]) == [6, 8]
 
-    finish(page, node)
-    assert page.left == 90
-    with raftcluster.once(page.request):
-        assert limits.Limits(node).take("ben", 70) == 90
-    assert limits.Limits(node).sent["ben"] == 10
+
+@pytest.mark.slow
+def test_retry_example_counts_once_if_an_answer_is_lost(errors: ModuleType, start: Callable[..., Cluster]) -> None:
+    recipients = errors.Recipients(start(errors.Recipients)[0], deadline=SECONDS)
 
     class LosesTheFirstAnswer:
         attempts = 0
 
-        def take(self, user: str, count: int) -> int:
-            left: int = limits.Limits(node).take(user, count)
+        def take(self, user: str, **window: int) -> int:
+            left: int = recipients.take(user, **window)
             self.attempts += 1
             if self.attempts == 1:
                 raise raftcluster.OutcomeUnknown("the answer was lost", subject="cluster")
             return left
 
-    assert page.take_with_retries(LosesTheFirstAnswer(), uuid.uuid4(), "carla", 10) == 90
-    assert limits.Limits(node).sent["carla"] == 10
+    assert errors.take_with_retries(LosesTheFirstAnswer(), uuid.uuid4(), "carla") == 99
+    assert recipients.used("carla", 3600) == 1
 
 
 @pytest.mark.slow
-def test_seat_example_answers_permanently_only_to_its_own_error(load: Load, start: Callable[..., Cluster]) -> None:
-    page = load("commands")
-    cluster = start(page.Seats)
+def test_reply_example_tells_a_refusal_from_an_outage(errors: ModuleType, start: Callable[..., Cluster]) -> None:
+    cluster = start(errors.Recipients)
     with raftcluster.Worker(cluster.worker(0).path, patience=0) as worker:
-        seats = page.Seats(worker, deadline=SECONDS)
-        assert page.reply(seats, 7, "anna").startswith("250")
-        assert page.reply(seats, 7, "ben").startswith("550")
-        assert page.reply(page.Seats(cluster[0]), 7, "ben").startswith("550")
-        with pytest.raises(page.SeatTaken):
-            asyncio.run(seats.book.acall(7, "ben"))
+        recipients = errors.Recipients(worker, deadline=SECONDS)
+        assert asyncio.run(recipients.take.acall("anna", 99, limit=100, seconds=3600)) == 1
+        assert errors.reply(recipients, "anna").startswith("250")
+        assert errors.reply(recipients, "anna").startswith("450")
 
         cluster.stop(0)
-        eventually(lambda: is_not_running(lambda: seats.free([8])))
-        assert page.reply(seats, 8, "ben").startswith("451")
+        eventually(lambda: is_not_running(lambda: recipients.used("ben", 3600)))
+        assert errors.reply(recipients, "ben").startswith("451")
 
 
 def is_not_running(call: Callable[[], object]) -> bool:
@@ -295,54 +236,27 @@ def test_watch_example_resyncs_after_falling_behind(load: Load, monkeypatch: pyt
     copies.close()
 
 
-def test_asyncio_examples_run_successfully(
-    load: Load, limits: ModuleType, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
-) -> None:
-    page = load("asyncio")
-    kind = named(Queue[str], "jobs")
-    node = start(limits.Limits, kind)[0]
-    finish(page, node)
-
-    async def take_and_read() -> int:
-        handle = limits.Limits(node)
-        await handle.atake("dora", 1)
-        await handle.take.acall("dora", 1)
-        return await handle.sent.aget("dora")
-
-    assert asyncio.run(take_and_read()) == 2
-
-    jobs = kind(node)
-    jobs.put("scan")
-
-    async def scan_one() -> None:
-        task = asyncio.create_task(page.scan_all(jobs))
-        await asyncio.to_thread(eventually, lambda: len(jobs) == 0)
-        task.cancel()
-
-    asyncio.run(scan_one())
-    assert capsys.readouterr().out == "scan\n"
-
-
 @pytest.mark.slow
 def test_migrated_classes_read_rows_written_by_the_previous_version(
     load: Load, limits: ModuleType, start: Callable[..., Cluster]
 ) -> None:
     old = load("ready-made")
+    run(python_pages.blocks("queue")[0], old)
     page = load("changing-a-class")
-    cluster = start(limits.Limits, old.Users, old.Jobs)
+    cluster = start(limits.Limits, old.Users, old.Scans)
     limits.Limits(cluster[0]).take("ben", 10)
     old.Users(cluster[0])["anna"] = old.User("Anna", quota=7)
-    old.Jobs(cluster[0]).put("scan")
+    old.Scans(cluster[0]).put("scan")
 
     cluster.stop(0)
     users = raftcluster.Migration(old=old.Users(), new=page.Users2())
-    jobs = raftcluster.Migration(old=old.Jobs(), new=page.Jobs2())
+    jobs = raftcluster.Migration(old=old.Scans(), new=page.Scans2())
     node = cluster.start(0, *page.machines, users, jobs)
-    eventually(lambda: all(node.schemas()[name] == 2 for name in ("limits", "users", "jobs")))
+    eventually(lambda: all(node.schemas()[name] == 2 for name in ("limits", "users", "scans")))
     assert page.Limits2(node).take("ben", 5) == 85
     assert page.Limits2(node).sent["ben"] == page.Usage(15, messages=2)
     assert page.Users2(node)["anna"] == page.User2(limit=7)
-    assert page.Jobs2(node).take().item == ["scan"]
+    assert page.Scans2(node).take().item == ["scan"]
 
 
 def assert_not_enabled(write: Callable[[], object]) -> None:
@@ -355,8 +269,7 @@ def assert_not_enabled(write: Callable[[], object]) -> None:
 @pytest.mark.usefixtures("real_nodes")
 def test_added_argument_is_refused_until_the_switch(load: Load, limits: ModuleType) -> None:
     page = load("changing-a-class")
-    reference = (checkout.ROOT / "docs/reference/classes.md").read_text()
-    accepted, refused = re.findall(r"^Limits2\(node\).*", reference, re.MULTILINE)
+    accepted, refused = re.findall(r"^Limits2\(node\).*", python_pages.text("changing-a-class"), re.MULTILINE)
     with Cluster(3, limits.Limits, mail=False, replay=False) as cluster:
 
         def upgrade(number: int) -> None:
@@ -378,9 +291,8 @@ def test_added_argument_is_refused_until_the_switch(load: Load, limits: ModuleTy
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 def test_field_type_can_be_changed_in_a_rolling_upgrade(load: Load) -> None:
-    """This follows the page's three steps, and checks each cell of its table."""
+    """This follows the page's three steps, and checks which class can make which call."""
     page = load("changing-a-class")
-    finish(page, None)
     old_value = page.Contact("a@example.org", "x,y")
     new_value = page.Contact2("a@example.org", ["x", "y"])
 

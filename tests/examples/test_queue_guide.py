@@ -1,4 +1,4 @@
-"""docs/python/queue.md: every program runs as it is printed, and does what the page says."""
+"""The programs about queues in docs/python/ready-made.md run as printed, and do what the page says."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WORKER, ADDING, DEAD_LETTERS, LONG_JOB, ONLY_ONCE = python_pages.blocks("queue")
 
 
 def run(source: str, names: dict[str, Any]) -> None:
-    exec(compile(source, "docs/python/queue.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
+    exec(compile(source, "docs/python/ready-made.md", "exec", dont_inherit=True), names)  # noqa: S102 - it is ours
 
 
 @pytest.fixture

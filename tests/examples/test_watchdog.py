@@ -25,7 +25,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SOURCE = (ROOT / "examples" / "watchdog.py").read_text()
-EXCERPT, SERVICE, MIGRATION, RESTORE, TEST = python_pages.blocks("extensions")
+EXCERPT, SERVICE, RESTORE, MIGRATION, TEST = python_pages.blocks("extensions")
 PUBLIC = {"raftcluster", "raftcluster.extension", "raftcluster.objects"}
 
 

@@ -12,7 +12,6 @@ import pytest
 
 from tests.examples.wizard_site import SCRIPT, Site, ask
 from tests.lifecycle.crash_points import LEAVING, MERGED, MOVE, STEPS
-from tests.support import python_pages
 from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
 from tests.support.terminals import SECONDS, Terminals
@@ -28,9 +27,10 @@ JOINING = [
 """Three for each failpoint of leaving. tests/lifecycle/test_keeping_data.py tries every count, without traffic."""
 
 
-def test_commands_of_the_page_form_and_dismantle_a_cluster(tmp_path):
+def test_commands_of_the_readme_form_and_dismantle_a_cluster(tmp_path):
     ports = iter(free_ports(4))
-    text = "\n".join(python_pages.blocks("wizard", "sh")).replace("examples/wizard/wizard.py", str(SCRIPT))
+    blocks = re.findall(r"^```sh\n(.*?)^```", SCRIPT.with_name("README.md").read_text(), re.MULTILINE | re.DOTALL)
+    text = "".join(blocks).replace("examples/wizard/wizard.py", str(SCRIPT))
     text = re.sub(r"\b(977|1003)\d\b", lambda _: str(next(ports)), text)
     *runs, form, members, dismantle, history = filter(None, text.splitlines())
     invite, join = form.split("|")

@@ -25,9 +25,9 @@ node = _Node.open("mx1")
 
 
 def asyncio_gateway() -> str:
-    """Return the gateway of the guide for a mail product, with the asyncio spelling that the guide gives."""
+    """Return the gateway of the tutorial, with the asyncio spelling that the tutorial gives."""
     source = python_pages.PRODUCT_FILES["gateway.py"].partition("if __name__")[0].replace("def rcpt", "async def rcpt")
-    spellings = re.findall(r"`([\w.]+)\(\.\.\.\)`", python_pages.text("mail-product"))
+    spellings = re.findall(r"`([\w.]+)\(\.\.\.\)`", python_pages.text("tutorial"))
     for blocking, awaited in zip(("config.load", "greylist.check", "recipients.take"), spellings, strict=True):
         source, count = re.subn(rf"(self\.(?:worker\.)?){blocking}(\(.*\))", rf"(await \1{awaited}\2)", source)
         assert count == 1, blocking
@@ -35,13 +35,8 @@ def asyncio_gateway() -> str:
 
 
 def guide() -> dict[str, str]:
-    """Return the files of the tutorial and the mail product, and one with the code of each other page, by name."""
-    files = {
-        "limits.py": python_pages.LIMITS,
-        "test_limits.py": python_pages.TEST,
-        "host.py": python_pages.HOST + python_pages.PEERS,
-    }
-    files |= python_pages.PRODUCT_FILES
+    """Return the files of the tutorial, `limits.py`, and one with the code of each other page, by name."""
+    files = {"limits.py": python_pages.LIMITS, **python_pages.PRODUCT_FILES}
     files["asyncio_gateway.py"] = asyncio_gateway()
     for page in python_pages.PAGES:
         files[f"page_{page.replace('-', '_')}.py"] = PRELUDE + "".join(python_pages.blocks(page))

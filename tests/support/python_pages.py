@@ -1,4 +1,4 @@
-"""The programs and commands that are printed on the pages about replicated objects, in docs/python/."""
+"""The programs and commands that are printed on the pages in docs/python/."""
 
 from __future__ import annotations
 
@@ -7,31 +7,30 @@ import textwrap
 
 from tests.support.checkout import ROOT
 
-PAGES = ("ready-made", "queue", "tables", "commands", "watching", "batches", "asyncio", "changing-a-class")
-"""The pages whose programs continue each other. They may import the tutorial's `limits.py`, and use an open `node`."""
+PAGES = ("ready-made", "queue", "tables", "commands", "watching", "batches", "changing-a-class", "errors")
+"""The pages whose programs continue each other. They may import `limits.py` and `shared.py`, and use an open `node`."""
 
 _PARTS = {
-    "tables": ("python/your-own-class", "## Tables", "## Commands and reads"),
-    "commands": ("python/your-own-class", "## Commands and reads", "## Batches"),
-    "ready-made": ("python/ready-made", "", "## Watching a table"),
-    "watching": ("python/ready-made", "## Watching a table", None),
-    "embed": ("python/embed", "", "## Worker processes"),
-    "child-process": ("python/embed", "### A node in a child process", "### A node as a service of its own"),
-    "own-service": ("python/embed", "### A node as a service of its own", "### The sockets of a service"),
-    "gunicorn": ("reference/processes", "## The child of a ServiceProcess", "## Logging"),
-    "asyncio": ("python/embed", "## asyncio", None),
-    "extensions": ("python/extensions", "", "## The status page"),
-    "status-page": ("python/extensions", "## The status page", None),
-    "batches": ("python/your-own-class", "## Batches", None),
-    "state-machines": ("reference/state-machines", "", None),
+    "first-class": ("your-own-class", "", "## Tables"),
+    "tables": ("your-own-class", "## Tables", "## Commands and reads"),
+    "commands": ("your-own-class", "## Commands and reads", "## Batches"),
+    "batches": ("your-own-class", "## Batches", None),
+    "ready-made": ("ready-made", "", "## A queue"),
+    "queue": ("ready-made", "## A queue", "## Watching a table"),
+    "watching": ("ready-made", "## Watching a table", None),
+    "gunicorn": ("embed", "## A node in a child process", "## A node as a service of its own"),
+    "own-service": ("embed", "## A node as a service of its own", "## A node in your own process"),
+    "extensions": ("extensions", "", "## The status page"),
+    "status-page": ("extensions", "## The status page", "## State machines"),
+    "state-machines": ("extensions", "## State machines", None),
 }
 """The tests treat each of these parts as a page. It has its file, its first heading, and the heading after its end."""
 
 
 def text(page: str) -> str:
     """Return the Markdown of one of `_PARTS`, or of a page in docs/python/, whose name is given without `.md`."""
-    file, first, after = _PARTS.get(page, (f"python/{page}", "", None))
-    whole = (ROOT / "docs" / f"{file}.md").read_text()
+    file, first, after = _PARTS.get(page, (page, "", None))
+    whole = (ROOT / "docs/python" / f"{file}.md").read_text()
     return whole[whole.index(first) : whole.index(after) if after else None]
 
 
@@ -41,23 +40,11 @@ def blocks(page: str, language: str = "python") -> list[str]:
     return [textwrap.dedent(code) for kind, code in found if kind == language]
 
 
-# The tutorial's three files, and the line that replaces one of `host.py` on real hosts.
-LIMITS, TEST, HOST, PEERS = blocks("tutorial")
-# The tutorial's commands: those of one terminal, and those that have a prompt for each of three.
-MAKE_SECRET, STATUS = blocks("tutorial", "sh")
-(IN_TERMINALS,) = (re.findall(r"\$ (.*)", each) for each in blocks("tutorial", ""))
-# The commands that the tutorial gives in its sentences.
-PYTEST, _ON_A_HOST = re.findall(r"`(\.venv/bin/.*?)`", text("tutorial"))
-ON_HOSTS = [_ON_A_HOST.replace("NAME", name) for name in ("mx1", "mx2", "mx3")]
-(APP_OPTION,) = re.findall(r"`(--app .*?)`", text("tutorial"))
+(LIMITS,) = blocks("first-class")
+"""The file `limits.py`, on which the pages about your own classes build."""
 
-INSTALL = blocks("mail-product", "sh")[0]
-"""The installation, to which the tutorial refers, too."""
+INSTALL = blocks("tutorial", "sh")[0]
+"""The tutorial's installation."""
 
-PRODUCT_FILES = dict(
-    zip(re.findall(r"Save this as `(.*?)`", text("mail-product")), blocks("mail-product"), strict=True)
-)
-"""The files of the guide for a mail product, by name."""
-
-DIALOGUE = re.findall(r"^\| \d \| `(.*?)` \| `(.*?)` \|$", text("tutorial"), re.MULTILINE)
-"""What the reader of the tutorial types into each of the three processes, and what that process prints."""
+PRODUCT_FILES = dict(zip(re.findall(r"Save this as `(.*?)`", text("tutorial")), blocks("tutorial"), strict=True))
+"""The files of the tutorial's mail product, by name."""
