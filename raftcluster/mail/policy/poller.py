@@ -25,7 +25,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
 from raftcluster.mail.policy.batch_io import receive_from_each, send_to_each
 from raftcluster.mail.policy.connection import OnRequest, PolicyConnection
-from raftcluster.mail.policy.protocol import has_policy_request, parse_requests
+from raftcluster.mail.policy.protocol import WholeRequestParser, has_policy_request
 
 log = get_queued_logger("raftcluster.policy")
 READ_BYTES: Final = 2_048
@@ -66,6 +66,7 @@ class PolicyPoller:
         self._limit, self._on_request, self._warn = limit, on_request, warn
         self._listeners = {each.fileno(): each for each in listeners}
         self._by_descriptor: dict[int, PolicyConnection] = {}
+        self._whole_requests = WholeRequestParser()
         self._epoll = select.epoll()
         self._waker = io.FileIO(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK), "w")
         self._epoll.register(self._waker, select.EPOLLIN | select.EPOLLET)  # Edge-triggered, so it need never be read.
@@ -99,7 +100,8 @@ class PolicyPoller:
         `on_request`.
         """
         received, now = receive_from_each([each.socket for each in connections], READ_BYTES), time.monotonic()
-        for connection, data, request in zip(connections, received, parse_requests(received), strict=True):
+        for connection, data in zip(connections, received, strict=True):
+            request = self._whole_requests.parse(data) if isinstance(data, bytes) else None
             if isinstance(request, Mail) and connection.begin_check(now):
                 checks[connection] = request
                 continue

@@ -7,7 +7,7 @@ import pytest
 
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.policy import protocol
-from raftcluster.mail.policy.protocol import Parser, parse_requests, to_mail
+from raftcluster.mail.policy.protocol import Parser, WholeRequestParser, to_mail
 from tests.support.helpers import SEED
 
 REQUEST = {
@@ -28,11 +28,15 @@ VALUES = ["", "DATA", "outgoing", "unknown", "2001:db8::1", "\\xff", "\udcff", "
 SCRAPS = [b"a", b"=", b"\n", b"\r", b"\0", b"\xc3", b"\xbc", b"x=y\n", b"sender", b"sender=\n"]
 
 
-def request(chance):
+def request(chance, is_in_order):
+    """Return a request with some changes. Most of those that are in order have the same layout."""
     pairs = [(name, value if chance.random() < 0.9 else chance.choice(VALUES)) for name, value in REQUEST.items()]
-    pairs = [each for each in pairs if chance.random() < 0.95] + [(chance.choice([*REQUEST, *"abcdefghijkl"]), "again")]
+    if not is_in_order or chance.random() < 0.1:
+        pairs = [each for each in pairs if chance.random() < 0.95]
+        pairs.append((chance.choice([*REQUEST, *"abcdefgh.*(["]), "again"))
     lines = [f"{name}={value}\n".encode("utf-8", "surrogateescape") for name, value in pairs]
-    chance.shuffle(lines)
+    if not is_in_order:
+        chance.shuffle(lines)
     lot, beyond = chance.random(), chance.randint(-1, 1)
     if lot < 0.02:
         lines += [b"a=b\n"] * (protocol.POLICY_ATTRIBUTES - len(lines) + beyond)
@@ -48,12 +52,13 @@ def request(chance):
 
 
 @pytest.mark.slow
-def test_whole_requests_are_parsed_as_by_the_incremental_parser():
+@pytest.mark.parametrize("is_in_order", [False, True])
+def test_whole_requests_are_parsed_as_by_the_incremental_parser(is_in_order):
     print("seed", SEED)
     chance, kinds = Random(SEED), Counter()
-    for _ in range(500):
-        received = [request(chance) if chance.random() < 0.98 else OSError() for _ in range(chance.randrange(24))]
-        requests = parse_requests(received)
+    for _ in range(50):
+        received = [request(chance, is_in_order) for _ in range(100)]
+        requests = list(map(WholeRequestParser().parse, received))
         kinds.update(map(type, requests))
         for data, found in zip(received, requests, strict=True):
             if found is not None:

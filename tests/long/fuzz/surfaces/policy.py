@@ -14,7 +14,7 @@ from raftcluster.mail.policy.protocol import (
     REQUEST_BYTES,
     Attributes,
     Parser,
-    parse_requests,
+    WholeRequestParser,
     response,
     to_action,
     to_mail,
@@ -50,7 +50,10 @@ def run(data: bytes) -> None:
     whole, problem = _parse([body])
     cut, problem_cut = _parse([body[at : at + step] for at in range(0, len(body), step)])
     assert (whole, problem) == (cut, problem_cut)
-    if (request := parse_requests([body])[0]) is not None:
+    parser = WholeRequestParser()
+    request = parser.parse(body)
+    assert parser.parse(body) == request, "the layout that the parser has learned gives another result"
+    if request is not None:
         [only] = whole
         assert not problem
         assert request == (to_mail(only) or only)
