@@ -22,6 +22,7 @@ hooks:
 watch:
   - CHANGELOG.md
   - CONTRIBUTING.md
+  - contributing
   - examples
 
 theme:
@@ -157,6 +158,6 @@ nav:
       - repository/CONTRIBUTING.md
       - repository/SECURITY.md
       - repository/raftcluster/README.md
-      - contributing/architecture.md
-      - contributing/greylist-rules.md
-      - contributing/compatibility.md
+      - repository/contributing/architecture.md
+      - repository/contributing/greylist-rules.md
+      - repository/contributing/compatibility.md

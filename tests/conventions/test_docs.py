@@ -191,7 +191,7 @@ def test_docs_check_detects_a_nonexistent_command() -> None:
 
 def test_functions_mentioned_in_the_architecture_guide_exist() -> None:
     rows = [
-        line.split("|")[1:3] for line in (checkout.ROOT / "docs/contributing/architecture.md").read_text().splitlines()
+        line.split("|")[1:3] for line in (checkout.ROOT / "contributing/architecture.md").read_text().splitlines()
     ]
     file, missing, seen = "", [], set()
     for row in rows:
@@ -226,5 +226,5 @@ def test_manual_pages_referenced_in_code_exist() -> None:
 
 def test_only_the_upgrade_page_mentions_release_numbers() -> None:
     release = re.compile(r"(release|version|raftcluster|runs?)\s+0\.\d\b(?! ?s\b)", re.IGNORECASE)
-    pages = [page for page in DOCS if page.parts[0] == "docs" and page.parts[1] != "contributing"]
+    pages = [page for page in DOCS if page.parts[0] == "docs"]
     assert [page.name for page in pages if release.search((checkout.ROOT / page).read_text())] == ["backup.md"]
