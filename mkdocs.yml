@@ -64,52 +64,38 @@ markdown_extensions:
 nav:
   - Start:
       - index.md
-      - how-it-works.md
       - comparison.md
       - glossary.md
+  - Python:
+      - python/tutorial.md
+      - python/embed.md
+      - python/mail.md
+      - python/errors.md
+      - python/your-own-class.md
+      - python/ready-made.md
+      - python/changing-a-class.md
+      - python/testing.md
+      - python/configuration.md
+      - python/leases.md
+      - python/extensions.md
   - Mail:
       - mail/quickstart.md
       - mail/postfix.md
-      - mail/exim.md
-      - mail/moving-in.md
       - mail/greylisting.md
-      - mail/lists.md
+      - mail/moving-in.md
+      - mail/mail-log.md
       - mail/shared-tables.md
       - mail/quarantine.md
-      - mail/held-mail.md
       - mail/help-desk.md
-      - mail/digest.md
-      - mail/mail-log.md
   - Cluster:
-      - cluster/sizing.md
       - cluster/install.md
       - cluster/forming.md
-      - cluster/roster.md
       - cluster/containers.md
       - cluster/members.md
-      - cluster/two-hosts.md
       - cluster/monitoring.md
       - cluster/backup.md
-      - cluster/upgrade.md
-      - cluster/troubleshooting.md
       - cluster/repair.md
-  - Python:
-      - python/mail-product.md
-      - python/tutorial.md
-      - python/your-own-class.md
-      - python/ready-made.md
-      - python/queue.md
-      - python/changing-a-class.md
-      - python/testing.md
-      - python/embed.md
-      - python/configuration.md
-      - python/leases.md
-      - python/notifications.md
-      - python/mail.md
-      - python/wizard.md
-      - python/extensions.md
   - Background:
-      - background/requirements.md
       - background/guarantees.md
       - repository/raftcluster/consensus/DESIGN.md
       - background/security.md
@@ -124,13 +110,6 @@ nav:
       - reference/metrics.md
       - reference/events.md
       - reference/mail-log.md
-      - reference/imports.md
-      - reference/network.md
-      - reference/data-directory.md
-      - reference/cluster-time.md
-      - reference/processes.md
-      - reference/classes.md
-      - reference/state-machines.md
       - Python:
           - Overview: reference/python.md
           - Replicated objects: reference/python/objects.md
@@ -157,6 +136,7 @@ nav:
       - repository/CHANGELOG.md
       - repository/CONTRIBUTING.md
       - repository/SECURITY.md
+      - repository/tests/REQUIREMENTS.md
       - repository/raftcluster/README.md
       - repository/contributing/architecture.md
       - repository/contributing/greylist-rules.md

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from raftcluster.config import blobs, limits, machine, rules, schema
+from raftcluster.config import limits, machine, rules
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import KIB, MIB
 from tests.support.checkout import ROOT
@@ -32,7 +32,6 @@ def page() -> str:
 
 
 def _configuration_limits() -> dict[str, str]:
-    upload_minutes = blobs.CONFIG_UPLOAD_SECONDS / 60
     return {
         "a key, without the `nodes/NAME/` of an override": f"{rules.CONFIG_KEY_BYTES:,} bytes",
         "a value, packed as msgpack": (
@@ -42,11 +41,6 @@ def _configuration_limits() -> dict[str, str]:
         "the changes of a transaction, and its conditions": f"{limits.TRANSACTION_KEYS:,} each",
         "the values of a transaction together": (
             f"{_size(limits.TRANSACTION_BYTES)} and {limits.TRANSACTION_ITEMS:,} items"
-        ),
-        "the schema of a type": _size(limits.CONFIG_INLINE_BYTES),
-        "steps to validate a transaction against its schemas": f"{schema.SCHEMA_STEPS:,}",
-        f"large values being uploaded; an abandoned upload counts for {upload_minutes:g} minutes": (
-            _size(blobs.CONFIG_UPLOAD_BYTES)
         ),
         "revisions that are kept of one key; the newest is always kept": (
             f"{core_limits.HISTORY_REVISIONS:,} and {_size(machine.HISTORY_BYTES)}"

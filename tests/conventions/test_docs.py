@@ -190,9 +190,7 @@ def test_docs_check_detects_a_nonexistent_command() -> None:
 
 
 def test_functions_mentioned_in_the_architecture_guide_exist() -> None:
-    rows = [
-        line.split("|")[1:3] for line in (checkout.ROOT / "contributing/architecture.md").read_text().splitlines()
-    ]
+    rows = [line.split("|")[1:3] for line in (checkout.ROOT / "contributing/architecture.md").read_text().splitlines()]
     file, missing, seen = "", [], set()
     for row in rows:
         if len(row) == 2 and (found := re.match(r" `([\w/]+\.py)` $", row[0]) or (row[0] == " " and file)):
@@ -208,7 +206,7 @@ def test_functions_mentioned_in_the_architecture_guide_exist() -> None:
 
 
 def test_every_requirement_names_a_test_that_exists() -> None:
-    page = (checkout.ROOT / "docs/background/requirements.md").read_text()
+    page = (checkout.ROOT / "tests/REQUIREMENTS.md").read_text()
     cells = [line.split("|")[3] for line in page.splitlines() if re.match(r"\| (?!Requirement )", line)]
     assert cells
     for cell in cells:

@@ -32,8 +32,8 @@ class AlarmKind:
     """When the alarm is raised, and what that means for the cluster."""
     remedy: str
     """What the operator should do."""
-    ends: str
-    """When the alarm is cleared, worded to complete the sentence "It ends ..."."""
+    ends: str = ""
+    """When the alarm is cleared, if not simply when its cause is gone. It completes the sentence "It ends ..."."""
 
     level: Literal["warning", "critical"] = "warning"
     """`critical` if a node cannot make decisions together with the cluster, or makes them on different data."""
@@ -106,7 +106,6 @@ _MEMBERS_AND_QUORUM: Final = (
             Start the voters that the text names, or free space on their disks. Only if they are gone for good, [recover
             the cluster](../cluster/repair.md#recover-from-a-lost-majority).
             """,
-        ends="when a majority of the voters is running and can write",
     ),
     AlarmKind(
         "no-leader",
@@ -123,7 +122,6 @@ _MEMBERS_AND_QUORUM: Final = (
             the voters. The remedy may also offer a `raftcluster transfer` command, which moves the leadership to a
             voter that all voters reach.
             """,
-        ends="when the member reaches a leader",
     ),
     AlarmKind(
         "alone",
@@ -139,7 +137,6 @@ _MEMBERS_AND_QUORUM: Final = (
             host was removed or the cluster was destroyed while the host was down, [delete its
             node](../cluster/members.md#clear-a-host) instead.
             """,
-        ends="when the node reaches a leader and a majority",
     ),
     AlarmKind(
         "one-copy",
@@ -150,7 +147,6 @@ _MEMBERS_AND_QUORUM: Final = (
             other voter decides alone, so the latest changes are on one disk only.
             """,
         remedy="Start the stopped node. It gets its vote back when it has caught up.",
-        ends="when the stopped host has its vote back, or is removed",
     ),
     AlarmKind(
         "catching-up",
@@ -165,14 +161,7 @@ _MEMBERS_AND_QUORUM: Final = (
             This is normal after a member has joined or was down, and you only have to wait. If the alarm persists,
             check the member's disk and its load. Unless the text says that the member is slow to apply its log, also
             check the speed and MTU of its network connection.
-
-            During the transfer, `raftcluster status` on both hosts has a line with its progress:
-
-            ```
-            copy    receiving the tables from mx1: 420.0 of about 1,600.0 MB, 0:04:10 left
-            ```
             """,
-        ends="when the member is up to date",
     ),
     AlarmKind(
         "copy-outrun",
@@ -182,22 +171,19 @@ _MEMBERS_AND_QUORUM: Final = (
             without the cluster.
             """,
         remedy="Give that host a faster network or disk, or wait for an hour with less mail.",
-        ends="when a transfer has succeeded, or the member has lost its link to the leader",
     ),
     AlarmKind(
         "not-ready",
         rank=9,
         meaning="""
             The node has not shown in the last few seconds that it [can do its
-            job](../cluster/monitoring.md#what-ok-means), and no other alarm says so. `health`, `status`, the status
-            page and the metrics show this warning at once. It does not trigger the alarm command, an event or a
-            notification.
+            job](../cluster/monitoring.md#what-ok-means), and no other alarm says so. It does not trigger the alarm
+            command.
             """,
         remedy="""
             This is normal for a moment after startup. If it persists, check that node's log. If the text says that the
             alarm monitor has stalled, restart the node.
             """,
-        ends="when the node shows again that it can do its job",
     ),
     AlarmKind(
         "observers-down",
@@ -209,7 +195,6 @@ _MEMBERS_AND_QUORUM: Final = (
             Start them, or check the network path to them. Remove an observer that is gone for good with
             `raftcluster members remove NAME`.
             """,
-        ends="when all observers are back or removed",
     ),
     AlarmKind(
         "observers-CODE",
@@ -218,7 +203,6 @@ _MEMBERS_AND_QUORUM: Final = (
             [`storage`](#storage). This alarm is always a warning, and its text names the observers.
             """,
         remedy="Follow the entry for CODE on those hosts.",
-        ends="when no observer has the alarm CODE",
     ),
     AlarmKind(
         "other-cluster",
@@ -235,7 +219,6 @@ _MEMBERS_AND_QUORUM: Final = (
             `recover`. That host may have data that you need, so do not destroy it, but [let it
             rejoin](../cluster/repair.md#if-old-members-return).
             """,
-        ends="when that host no longer answers for another cluster, or is no longer expected as a member",
     ),
     AlarmKind(
         "recovered",
@@ -251,7 +234,6 @@ _MEMBERS_AND_QUORUM: Final = (
             recovered member here with `raftcluster members remove NAME`. If the other voters are too few for that, run
             `raftcluster recover` here.
             """,
-        ends="when you have chosen one of the two clusters in that way",
     ),
     AlarmKind(
         "yielding",
@@ -264,7 +246,6 @@ _MEMBERS_AND_QUORUM: Final = (
         remedy="""
             Stop the side whose data you give up, and [let it rejoin](../cluster/repair.md#if-old-members-return).
             """,
-        ends="when that host no longer answers for another cluster",
     ),
     AlarmKind(
         "destroy-waits",
@@ -278,7 +259,6 @@ _MEMBERS_AND_QUORUM: Final = (
             [delete it](../cluster/members.md#clear-a-host). To keep the data after all, stop the nodes and
             [recover](../cluster/repair.md#recover-from-a-lost-majority).
             """,
-        ends="when the cluster is destroyed",
     ),
 )
 
@@ -292,8 +272,7 @@ _NETWORK: Final = (
             * They have no link, although a third member reaches both.
             * They have a link, but one of them cannot open an additional connection, as for held mail, a snapshot or a
               status. The text names the address and the port that it dials, the addresses from which it does so, and
-              the error. The node finds this when it first needs such a connection, and then tries again every few
-              seconds. Connections to an arbiter or an observer do not count, because it may be [behind
+              the error. Connections to an arbiter or an observer do not count, because it may be [behind
               NAT](network.md#without-a-forwarded-port).
             """,
         remedy="""
@@ -301,7 +280,6 @@ _NETWORK: Final = (
             other host [does not admit the address](network.md#hosts-with-several-addresses), let the host connect from
             its advertised one.
             """,
-        ends="when the link or the additional connection is established",
     ),
     AlarmKind(
         "link-slow",
@@ -311,7 +289,6 @@ _NETWORK: Final = (
             explains. More than 0.75 s always counts. That can cause needless leader elections.
             """,
         remedy="Check the network between the two hosts, and their load.",
-        ends="when the round trips have been shorter for 7 s",
     ),
     AlarmKind(
         "link-unstable",
@@ -333,21 +310,18 @@ _NETWORK: Final = (
             Check the load and the disk of the silent member. Then check the network between them, which may be too
             slow, or drop large packets because of a wrong MTU.
             """,
-        ends="when the reports arrive again",
     ),
     AlarmKind(
         "lookup",
         is_measured=True,
         is_obstacle=True,
         meaning="""
-            For 7 s, a node has been unable to resolve the host name of a member. A lookup also counts as failed once it
-            has gone unanswered for 7 s. The node uses the member's last known address meanwhile, also after a restart,
-            and so may not find a member that is new or has moved.
+            For 7 s, a node has been unable to resolve the host name of a member. The node uses the member's last known
+            address meanwhile, also after a restart, and so may not find a member that is new or has moved.
 
             A container's name disappears when the container stops. So if nobody reaches a member, and the name server
             answers that its name does not exist, or still resolves other members' names, you get
-            [`member-down`](#member-down) instead. That does not apply to a name that has never resolved on that node,
-            or while the node's own name is missing too.
+            [`member-down`](#member-down) instead.
             """,
         remedy="""
             Correct DNS or `/etc/hosts` on the host that the alarm names. Or give the member an IP address with
@@ -357,7 +331,6 @@ _NETWORK: Final = (
             it. They then cannot fetch held mail from it. [Change its address](../cluster/members.md#change-an-address)
             as the text says.
             """,
-        ends="when the names resolve, and the host has its address",
     ),
     AlarmKind(
         "firewall",
@@ -370,14 +343,12 @@ _NETWORK: Final = (
             Install nftables on that host, and run the node as root or with `CAP_NET_ADMIN`. The text has the error of
             `nft`.
             """,
-        ends="when the node has updated its rules",
     ),
     AlarmKind(
         "firewall-foreign",
         is_obstacle=True,
         meaning="A firewall rule that does not belong to raftcluster blocks the cluster's port on this host.",
         remedy="Open the port for the other members. The text has the command for that.",
-        ends="when the node finds the port open",
     ),
 )
 
@@ -390,7 +361,6 @@ _DISKS_AND_DATA: Final = (
             Free some space before the disk is full. If the node's data file has grown, you may [get space
             back](../cluster/repair.md#get-disk-space-back) from it.
             """,
-        ends="when the free space is a quarter above the threshold",
     ),
     AlarmKind(
         "volume",
@@ -401,7 +371,6 @@ _DISKS_AND_DATA: Final = (
         remedy="""
             Stop the node, and move its directory to a local disk. In a container, use a persistent volume.
             """,
-        ends="when the node is restarted without that fault",
     ),
     AlarmKind(
         "storage",
@@ -416,7 +385,6 @@ _DISKS_AND_DATA: Final = (
             `dmesg`, and see whether the file system is frozen. In both cases the node resumes automatically. If a write
             has failed, the node stops: repair the disk, and start the node again.
             """,
-        ends="when the disk accepts writes again",
     ),
     AlarmKind(
         "background",
@@ -432,23 +400,18 @@ _DISKS_AND_DATA: Final = (
             log has the errors.
 
             * **The attempts keep failing.** [A job](../cluster/monitoring.md#what-ok-means) has failed three times in a
-              row, and has not succeeded within 5 s. Only a success ends the alarm. The node retries the job
-              automatically, so it needs no mail to recover.
+              row, and has not succeeded within 5 s. The node retries it.
             * **A socket is gone.** The file of the control, group, worker or policy socket was deleted or replaced, and
-              the node has been unable to recreate it for 5 s. It does not create folders, or take over a path at which
-              another program listens. The alarm ends when the node listens there again; it tries every second.
-            * **A step has not advanced.** A job has been hanging for 30 s. The alarm ends when the step continues.
-            * **A thread has failed.** It has hit a bug, and retries with a backoff from 1 s to 30 s. The alarm ends
-              when it has worked for 10 s.
-            * **A thread has ended.** It has hit a bug, and does not restart automatically. The alarm ends with a
-              restart.
+              the node has been unable to recreate it for 5 s.
+            * **A step has not advanced.** A job has been hanging for 30 s.
+            * **A thread has failed.** It has hit a bug, and retries.
+            * **A thread has ended.** It has hit a bug, and does not restart automatically.
             """,
         remedy="""
             Fix the cause if the text or the log names one, such as a folder that the node may not write to. For a step
             that hangs, look at `dmesg`. Otherwise report the bug with its traceback. If the alarm persists, restart the
             node.
             """,
-        ends="as described for each case",
     ),
     AlarmKind(
         "backup",
@@ -472,7 +435,6 @@ _DISKS_AND_DATA: Final = (
             majority](../cluster/repair.md#one-node-differs-from-the-majority). That member has stopped.
             """,
         remedy="Check its disk, and then run `raftcluster rejoin` on its host.",
-        ends="when the member has rejoined, or is removed",
     ),
     AlarmKind(
         "tables-differ",
@@ -488,7 +450,6 @@ _DISKS_AND_DATA: Final = (
             Start the voters that are down. If the alarm persists, run `raftcluster verify`, and [decide which node is
             right](../cluster/repair.md#no-majority-shows-which-node-is-right).
             """,
-        ends="when the tables agree, or a majority shows which member differs",
     ),
     AlarmKind(
         "rolled-back",
@@ -503,7 +464,6 @@ _DISKS_AND_DATA: Final = (
             cluster](../cluster/repair.md#recover-from-a-lost-majority) on one of them instead. The text names the
             command and its host.
             """,
-        ends="when the member has rejoined, or is removed",
     ),
     AlarmKind(
         "forked",
@@ -519,7 +479,6 @@ _DISKS_AND_DATA: Final = (
             keep](../cluster/repair.md#split-brain-after-a-rollback), and let the
             other hosts rejoin.
             """,
-        ends="when only hosts with one version of the data are members",
     ),
 )
 
@@ -537,7 +496,6 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             Run `raftcluster certs show` to see whether a renewal is stuck, and fix the causes of any other alarms. Then
             run `raftcluster certs rotate`.
             """,
-        ends="when the certificates are renewed",
     ),
     AlarmKind(
         "certificate-expired",
@@ -550,7 +508,6 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             Check the clocks, and start the other members. The cluster renews the certificates once a majority of the
             voters runs.
             """,
-        ends="when the node has a valid certificate",
     ),
     AlarmKind(
         "certificate-not-yet-valid",
@@ -562,7 +519,6 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             Correct the clocks. If the date of the certificates is wrong, the leader renews them once a majority of
             the voters runs.
             """,
-        ends="when the node has a valid certificate",
     ),
     AlarmKind(
         "endorsements",
@@ -576,7 +532,6 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             Start those members. If they are gone for good, [recover the
             cluster](../cluster/repair.md#recover-from-a-lost-majority).
             """,
-        ends="when enough members have signed",
     ),
     AlarmKind(
         "key-lost",
@@ -589,7 +544,6 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             Let the node [rejoin](../cluster/repair.md#rejoin), which gives it another key. If the cluster refuses that,
             [rejoin with a token](../cluster/repair.md#if-rejoin-is-refused).
             """,
-        ends="when the node has a certificate and its key",
     ),
     AlarmKind(
         "clock",
@@ -605,7 +559,6 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             leader, it hands the leadership to another voter.
             """,
         remedy="Synchronize the clock, for example with chrony or systemd-timesyncd.",
-        ends="when the clock has been within 4 s of the median for 7 s, and cluster time is near the clocks",
     ),
 )
 
@@ -622,7 +575,6 @@ _FORMING_AND_SETTINGS: Final = (
             roster that are gone for good. On a host that does not join, `raftcluster status` [says why it
             waits](../cluster/roster.md#when-a-host-waits).
             """,
-        ends="when the cluster is formed, and no listed host fails to join",
     ),
     AlarmKind(
         "peers",
@@ -635,7 +587,6 @@ _FORMING_AND_SETTINGS: Final = (
             * A member is not on the list. Add it to the list on all hosts, give it its listed name with
               `raftcluster members rename`, or remove it with `raftcluster members remove`.
             """,
-        ends="when the roster matches the cluster on all members",
     ),
     AlarmKind(
         "mark",
@@ -645,7 +596,6 @@ _FORMING_AND_SETTINGS: Final = (
             second cluster.
             """,
         remedy="Set `RAFTCLUSTER_MARKS` to a folder that the node's user may write to, and restart the node.",
-        ends="when the node is restarted without that fault",
     ),
     AlarmKind(
         "exposed",
@@ -657,7 +607,6 @@ _FORMING_AND_SETTINGS: Final = (
         remedy="""
             Do what the text says, and restart the node. If somebody may have read the secret, change it on all hosts.
             """,
-        ends="when the node is restarted without that fault",
     ),
     AlarmKind(
         "variables",
@@ -671,7 +620,6 @@ _FORMING_AND_SETTINGS: Final = (
             * A comment has become a part of `RAFTCLUSTER_ALARM_COMMAND`.
             """,
         remedy="Correct or remove the variable, usually in `/etc/default/raftcluster`, and restart the node.",
-        ends="when the node is restarted without that fault",
     ),
     AlarmKind(
         "config",
@@ -683,10 +631,8 @@ _FORMING_AND_SETTINGS: Final = (
             """,
         remedy="""
             Correct the value, or fix the cause that the text names. The node or the worker retries automatically. If a
-            worker exits, or the program stops calling `load`, the node forgets the error within three minutes. If a
             function never returns, give its blocking calls a timeout, and restart its process.
             """,
-        ends="when the value is in effect",
     ),
 )
 
@@ -702,10 +648,6 @@ _GREYLISTING_AND_POSTFIX: Final = (
             did not decide them in time, and [the setting `on_unavailable`](../mail/greylisting.md#without-a-quorum)
             determined their answers. Or they got no answer, for example because the policy server has reached its
             limit on connections. While no mail arrives, the member's own probes count as checks.
-
-            For this alarm and for `checks-late`, the verdicts that workers have given without their node count, too, at
-            the moment when the node hears of them. Those of an absence that began before the node's start count only in
-            the metrics.
             """,
         remedy="""
             Look at the other alarms first. Then check that member's status and log, and the disks and the load of all
@@ -732,7 +674,6 @@ _GREYLISTING_AND_POSTFIX: Final = (
         command="greylist settings training=false",
         meaning="The greylist setting `training` is `true`, so all mail passes without delay.",
         remedy="To greylist again, run `raftcluster greylist settings training=false`.",
-        ends="when the setting is false",
     ),
     AlarmKind(
         "dns",
@@ -741,7 +682,6 @@ _GREYLISTING_AND_POSTFIX: Final = (
             [SPF](../mail/greylisting.md#spf) and without block lists.
             """,
         remedy="Fix the host's resolver, or name a working one with `raftcluster serve --nameserver`.",
-        ends="when a name server answers the node's probes",
     ),
     AlarmKind(
         "dnsbl",
@@ -753,7 +693,6 @@ _GREYLISTING_AND_POSTFIX: Final = (
             Check the list's name in the greylist setting `dnsbl`, or remove the list from that setting. Some lists
             refuse queries that come through a public resolver: use a resolver of your own for them.
             """,
-        ends="when the list passes the node's test, or is removed from the setting",
     ),
     AlarmKind(
         "postfix",
@@ -769,7 +708,6 @@ _GREYLISTING_AND_POSTFIX: Final = (
             The text has the remedy for the first fault. [`raftcluster postfix check`](../mail/postfix.md) on that host
             names the others.
             """,
-        ends="when the node's next check of Postfix finds no fault",
     ),
     AlarmKind(
         "postfix-unchecked",
@@ -778,7 +716,6 @@ _GREYLISTING_AND_POSTFIX: Final = (
             read `main.cf`. A wrong setting would go unnoticed. A host without Postfix does not raise this alarm.
             """,
         remedy="Run `raftcluster postfix check` on that host as the node's user, and fix what it reports.",
-        ends="when the node has checked the settings",
     ),
     AlarmKind(
         "maillog",
@@ -803,7 +740,6 @@ _GREYLISTING_AND_POSTFIX: Final = (
             accepted nothing. The text names the destination and the error.
             """,
         remedy="Check that the destination is running, and that this host can reach it.",
-        ends="when the destination accepts entries again, or the export is turned off",
     ),
 )
 
@@ -815,7 +751,6 @@ _SHARED_TABLES: Final = (
             finished for 30 s. Postfix on that host keeps using the previous files.
             """,
         remedy="Look at `dmesg` on that host, and see whether the file system is frozen.",
-        ends="when the write has finished",
     ),
     AlarmKind(
         "files-unusable",
@@ -827,7 +762,6 @@ _SHARED_TABLES: Final = (
             Store the missing table, or correct [the way Postfix names it](../mail/shared-tables.md#names-and-types).
             The text says which table is affected.
             """,
-        ends="when Postfix names only tables that it can use",
     ),
 )
 
@@ -843,7 +777,6 @@ _QUARANTINE: Final = (
             `raftcluster quarantine settings when_full=evict`, which lets the cluster delete the oldest messages to make
             room. If the text says that the disk is nearly full, free space there.
             """,
-        ends="when the quarantine accepts mail again, and is below 90 % of its limits or makes room by eviction",
     ),
     AlarmKind(
         "quarantine-loop",
@@ -876,7 +809,6 @@ _QUARANTINE: Final = (
             * **On this host only:** for 30 s, this host has had the only copy. Keep its disk, and run another member
               with `--quarantine`.
             """,
-        ends="when all held messages have their copies",
     ),
     AlarmKind(
         "quarantine-former",
@@ -916,14 +848,13 @@ _YOUR_OWN_PROGRAM: Final = (
             second, or returns a wrong value.
             """,
         remedy="Fix the hook that the text names. The node's log has the details.",
-        ends="when the hook works again",
     ),
     AlarmKind(
         "workers-refused",
         meaning="""
             Within the last minute, the node has refused a worker's connection, because it has no more [open
             files](limits.md#open-files) to spare. The calls of that worker fail, and its checks follow the setting
-            `on_unavailable`. The node itself and the other workers keep running.
+            `on_unavailable`.
             """,
         remedy="""
             Raise the hard limit on open files of the node's process, with `LimitNOFILE=` in its systemd unit or with
@@ -939,8 +870,8 @@ _YOUR_OWN_PROGRAM: Final = (
             """,
         remedy="""
             Name the features that your program supports with `features=[...]`, or name the program with `--app`.
+            Then restart the node.
             """,
-        ends="when the node is restarted without that fault",
     ),
     AlarmKind(
         "incompatible",
@@ -949,7 +880,6 @@ _YOUR_OWN_PROGRAM: Final = (
             Start the right program on that host. If you have renamed your product, run the
             `raftcluster members rename-product` command that the text shows.
             """,
-        ends="when the two names agree",
     ),
     AlarmKind(
         "engine",
@@ -958,7 +888,6 @@ _YOUR_OWN_PROGRAM: Final = (
             tested with.
             """,
         remedy="Install one of the versions that the text names, and restart the node.",
-        ends="when the node is restarted without that fault",
     ),
     AlarmKind(
         "interpreter",
@@ -967,7 +896,6 @@ _YOUR_OWN_PROGRAM: Final = (
             certificates are not renewed, and they will expire.
             """,
         remedy="Name a working Python with `raftcluster.set_interpreter`, and restart the program.",
-        ends="when the node is restarted without that fault",
     ),
 )
 
@@ -992,4 +920,4 @@ def kind_of(code: str) -> AlarmKind:
 
     A code that is not in the catalog, such as that of an extension, an error or a later release, is a plain warning.
     """
-    return KINDS.get(code) or AlarmKind(code, meaning="", remedy="", ends="")
+    return KINDS.get(code) or AlarmKind(code, meaning="", remedy="")

@@ -62,8 +62,8 @@ def page(browser: Browser, address: str) -> Iterator[Page]:
 def test_manual_search_returns_the_matching_page(page: Page, address: str) -> None:
     page.goto(f"{address}reference/exit-codes.html")
     page.get_by_role("textbox", name="Search").press_sequentially("exim")
-    page.locator(".md-search-result a[href*='mail/exim.html']").first.click()
-    expect(page.get_by_role("heading", level=1).last).to_contain_text("Exim")
+    page.locator(".md-search-result a[href*='mail/postfix.html']").first.click()
+    expect(page.get_by_role("heading", level=1).last).to_contain_text("Postfix")
 
 
 @pytest.mark.parametrize("address", ["files"], indirect=True)
