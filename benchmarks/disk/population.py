@@ -1,6 +1,6 @@
 """The triplets of a site that has run for months. Each follows from its number, so the load can repeat stored mail.
 
-The shares are those of docs/cluster/sizing.md. The lowest numbers have expired in the last hour, the rest of the first
+The shares are those of docs/cluster/install.md. The lowest numbers have expired in the last hour, the rest of the first
 third waits for a retry, and the others have passed. Higher numbers than those of the site are new mail.
 """
 

@@ -21,7 +21,7 @@ This page lists what a node [serves to Prometheus](../cluster/monitoring.md#prom
 <!-- `./run docs` generates this page. -->
 
 Each name has the prefix `raftcluster_`, and each metric has the labels `cluster` and `node`. The node also serves the
-usual `process_` metrics. The [collector for your own registry](../cluster/monitoring.md#your-applications-own-registry)
+usual `process_` metrics. The [collector for your own registry](../cluster/monitoring.md#prometheus-and-grafana)
 leaves those out, and adds `collector_up`, whose only label is `source`.
 
 | metric | value | further labels |
@@ -51,8 +51,8 @@ A program sends its [token](../background/security.md#the-status-page-needs-a-to
 
 A program on a member's host can present that member's certificate instead of a token. The files are `node.pem` and
 `node.key`, in the folder `certificates/GENERATION/` of the data directory. They change with each
-[renewal](../cluster/repair.md#certificates). Never copy them to another host, because anyone who has the key can act as
-that member.
+[renewal](../cluster/members.md#certificates). Never copy them to another host, because anyone who has the key can act
+as that member.
 """
 
 

@@ -100,7 +100,7 @@ AREAS = (
         page="errors",
         title="Errors",
         purpose="These are the exceptions that many calls have in common.",
-        guide="[the guarantees](../../background/guarantees.md)",
+        guide="[the guide to errors](../../python/errors.md)",
         names="""
             RaftclusterError Unavailable InProgress OutcomeUnknown Rejected TryAgain
             Refusal AddressInUse MissingPrivilege NotRunning
@@ -112,7 +112,7 @@ AREAS = (
         page="state-machines",
         title="State machines",
         purpose="Use these names to write a state machine, the layer below replicated objects.",
-        guide="[the guide to state machines](../state-machines.md)",
+        guide="[the guide to state machines](../../python/extensions.md#state-machines)",
         names="StateMachine ReadTables Tables Host",
     ),
     Area(
@@ -132,8 +132,7 @@ AREAS = (
         page="configuration",
         title="Configuration, leases and notifications",
         purpose="Use these names to share settings, to hold leases and to notify other nodes.",
-        guide="the guides to [configuration](../../python/configuration.md), [leases](../../python/leases.md) and "
-        "[notifications](../../python/notifications.md)",
+        guide="the guides to [configuration](../../python/configuration.md) and [leases](../../python/leases.md)",
         names="""
             Config RevisionMismatch config.rules.InvalidValue Leases Lease LeaseHeld LeaseLost Notifications
             Notification node.config.local

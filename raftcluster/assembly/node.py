@@ -72,7 +72,7 @@ class NodeSettings(TypedDict, total=False):
     files: str | os.PathLike[str] | None
     """The folder to which the shared files are written; see docs/mail/shared-tables.md. An arbiter writes none."""
     roster: Roster | None
-    """The list of hosts that may join by proving that they know a shared secret; see docs/cluster/roster.md.
+    """The list of hosts that may join by proving that they know a shared secret; see docs/cluster/forming.md.
 
     A `Service` with an empty directory forms the cluster with these hosts.
     """

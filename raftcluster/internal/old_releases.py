@@ -6,7 +6,7 @@ from typing import Final
 
 UPGRADE_REMEDY: Final = (
     "upgrade all hosts to 1.0.0 first, or stop the nodes on all hosts and then upgrade them; "
-    "see docs/cluster/upgrade.md"
+    'see "From a release before 1.0" in docs/cluster/backup.md'
 )
 
 

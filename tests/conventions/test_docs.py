@@ -220,6 +220,9 @@ def test_manual_pages_referenced_in_code_exist() -> None:
     sources = "".join(checkout.sources(*checkout.LIBRARY, "examples", "benchmarks").values())
     named = set(re.findall(r"docs/[\w/-]+\.md", sources))
     assert sorted(named - set(map(str, DOCS))) == []
+    sections = re.findall(r'"([^"\n]+)" in (docs/[\w/-]+\.md)', sources)
+    assert sections
+    assert [(title, page) for title, page in sections if f"# {title}\n" not in (checkout.ROOT / page).read_text()] == []
 
 
 def test_only_the_upgrade_page_mentions_release_numbers() -> None:

@@ -1,7 +1,7 @@
 """Automatic cluster formation from settings that are the same on every host: a name, a host list and a secret.
 
 Start with `empty_host`, which founds or joins the cluster. `inviter` is the member's side. `roster` defines the
-settings, and `protocol` defines the authenticated messages. The manual is docs/cluster/roster.md.
+settings, and `protocol` defines the authenticated messages. The manual is docs/cluster/forming.md.
 
 1. Only the first host on the list founds the cluster. It does so only when every other listed voter has just proven its
    identity, reported that it is empty, and agreed on whether the cluster has mail. Observers need not answer.

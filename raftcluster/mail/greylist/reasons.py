@@ -114,7 +114,7 @@ NOT_OPTED_IN: Final = _define(
 )
 ALLOWED: Final = _define(
     "allowed",
-    meaning="An entry of your [allow lists](../mail/lists.md) matches.",
+    meaning="An entry of your [allow lists](../mail/greylisting.md#lists) matches.",
     explanation="the lists allow it",
     label="a list allows it",
     postgrey="client whitelist",

@@ -12,4 +12,6 @@ def two_hosts_note(*, has_mail: bool) -> str:
         )
     else:
         abilities = "answers local reads, but accepts no changes"
-    return f"if one host fails, the other {abilities}; a third voter fixes that (docs/cluster/two-hosts.md)"
+    return (
+        f'if one host fails, the other {abilities}; a third voter fixes that ("Two hosts" in docs/cluster/members.md)'
+    )

@@ -84,12 +84,12 @@ _MEMBERS_AND_QUORUM: Final = (
             may fail. A host that has just joined has 10 minutes for its first start.
             """,
         remedy="""
-            Take [the next step](../cluster/troubleshooting.md#the-next-step), which is usually to start the member's
+            Take [the next step](../cluster/repair.md#the-next-step), which is usually to start the member's
             node.
             """,
         ends="""
             when the member is back or removed, and not when it only [loses its
-            vote](../cluster/repair.md#a-member-is-down-during-a-renewal)
+            vote](../cluster/members.md#a-member-is-down-during-a-renewal)
             """,
     ),
     AlarmKind(
@@ -100,7 +100,7 @@ _MEMBERS_AND_QUORUM: Final = (
         rank=3,
         meaning="""
             Too many voters are down or cannot write to their disks, so the cluster accepts no changes. Each node
-            [answers Postfix by itself](../mail/greylisting.md#without-a-quorum).
+            [answers Postfix by itself](../mail/greylisting.md#during-an-outage).
             """,
         remedy="""
             Start the voters that the text names, or free space on their disks. Only if they are gone for good, [recover
@@ -133,7 +133,7 @@ _MEMBERS_AND_QUORUM: Final = (
             place, unless the node is still joining.
             """,
         remedy="""
-            Take [the next step](../cluster/troubleshooting.md#the-next-step) that `status` shows on this host. If the
+            Take [the next step](../cluster/repair.md#the-next-step) that `status` shows on this host. If the
             host was removed or the cluster was destroyed while the host was down, [delete its
             node](../cluster/members.md#clear-a-host) instead.
             """,
@@ -143,7 +143,7 @@ _MEMBERS_AND_QUORUM: Final = (
         is_measured=True,
         rank=6,
         meaning="""
-            One of two voters has handed over its vote for [a planned stop](../cluster/two-hosts.md#a-planned-stop). The
+            One of two voters has handed over its vote for [a planned stop](../cluster/members.md#a-planned-stop). The
             other voter decides alone, so the latest changes are on one disk only.
             """,
         remedy="Start the stopped node. It gets its vote back when it has caught up.",
@@ -273,12 +273,12 @@ _NETWORK: Final = (
             * They have a link, but one of them cannot open an additional connection, as for held mail, a snapshot or a
               status. The text names the address and the port that it dials, the addresses from which it does so, and
               the error. Connections to an arbiter or an observer do not count, because it may be [behind
-              NAT](network.md#without-a-forwarded-port).
+              NAT](../cluster/install.md#without-a-forwarded-port).
             """,
         remedy="""
             Check the network and the firewalls on the path that the alarm names. If the node's own firewall on the
-            other host [does not admit the address](network.md#hosts-with-several-addresses), let the host connect from
-            its advertised one.
+            other host [does not admit the address](../cluster/install.md#hosts-with-several-addresses), let the
+            host connect from its advertised one.
             """,
     ),
     AlarmKind(
@@ -490,7 +490,7 @@ _CERTIFICATES_AND_CLOCKS: Final = (
         command="certs rotate",
         meaning="""
             The members' certificates expire in less than 21 days, although the cluster should have [renewed
-            them](../cluster/repair.md#certificates) when 30 days were left. The alarm begins after 30 s.
+            them](../cluster/members.md#certificates) when 30 days were left. The alarm begins after 30 s.
             """,
         remedy="""
             Run `raftcluster certs show` to see whether a renewal is stuck, and fix the causes of any other alarms. Then
@@ -502,7 +502,7 @@ _CERTIFICATES_AND_CLOCKS: Final = (
         level="critical",
         meaning="""
             This node's certificate has expired, usually because [the cluster was off for
-            months](../cluster/repair.md#the-whole-cluster-was-off-for-months).
+            months](../cluster/members.md#the-whole-cluster-was-off-for-months).
             """,
         remedy="""
             Check the clocks, and start the other members. The cluster renews the certificates once a majority of the
@@ -551,8 +551,8 @@ _CERTIFICATES_AND_CLOCKS: Final = (
         meaning="""
             The clock of a host differs by more than 5 s from the median of all members' clocks. Or cluster time is more
             than twelve hours from all clocks: then follow the steps for time that is
-            [behind](cluster-time.md#cluster-time-is-behind) or
-            [ahead](cluster-time.md#cluster-time-is-ahead).
+            [behind](../cluster/repair.md#cluster-time-is-behind) or
+            [ahead](../cluster/repair.md#cluster-time-is-ahead).
 
             Mail keeps flowing. Greylisting measures its waits in [cluster time](../glossary.md), so a wrong clock
             changes a wait by at most 5 %. The host's mail log and events do show its wrong times. If the host is the
@@ -566,20 +566,20 @@ _FORMING_AND_SETTINGS: Final = (
     AlarmKind(
         "forming",
         meaning="""
-            The hosts form their cluster from a [roster](../cluster/roster.md), a list of peers, and have been stuck for
-            30 s. Either a majority of the listed hosts has not joined yet, or the cluster waits for its certificates,
-            or a listed host keeps failing to join.
+            The hosts form their cluster from a [roster](../cluster/forming.md#by-roster), a list of peers, and have
+            been stuck for 30 s. Either a majority of the listed hosts has not joined yet, or the cluster waits for its
+            certificates, or a listed host keeps failing to join.
             """,
         remedy="""
             The text names the hosts, and what each is waiting for. Start all listed hosts, and take those off the
             roster that are gone for good. On a host that does not join, `raftcluster status` [says why it
-            waits](../cluster/roster.md#when-a-host-waits).
+            waits](../cluster/forming.md#when-a-host-waits).
             """,
     ),
     AlarmKind(
         "peers",
         meaning="""
-            The [roster](../cluster/roster.md#changing-the-hosts) does not match the cluster, in one of two ways:
+            The [roster](../cluster/forming.md#changing-the-hosts) does not match the cluster, in one of two ways:
             """,
         remedy="""
             * The members have different lists of peers or different secrets, or one of them has a wrong name for the
@@ -591,7 +591,7 @@ _FORMING_AND_SETTINGS: Final = (
     AlarmKind(
         "mark",
         meaning="""
-            A host could not write its [marker file](../cluster/roster.md#the-marker-file), which is outside the data
+            A host could not write its [marker file](../cluster/forming.md#the-marker-file), which is outside the data
             directory and says that the host is a member. If the host ever starts without its data, it could found a
             second cluster.
             """,
@@ -601,7 +601,7 @@ _FORMING_AND_SETTINGS: Final = (
         "exposed",
         meaning="""
             Others could join the cluster, or misuse a node. Either [the roster's
-            secret](../cluster/roster.md#the-secret) is easy to guess or open to every user of the host, or the node
+            secret](../cluster/forming.md#the-secret) is easy to guess or open to every user of the host, or the node
             runs as root in a directory that belongs to another user.
             """,
         remedy="""
@@ -645,7 +645,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
         rank=7,
         meaning="""
             For 5 s, most checks at a member have [failed](../cluster/monitoring.md#failed-checks). Either the cluster
-            did not decide them in time, and [the setting `on_unavailable`](../mail/greylisting.md#without-a-quorum)
+            did not decide them in time, and [the setting `on_unavailable`](../mail/greylisting.md#during-an-outage)
             determined their answers. Or they got no answer, for example because the policy server has reached its
             limit on connections. While no mail arrives, the member's own probes count as checks.
             """,
@@ -832,12 +832,12 @@ _YOUR_OWN_PROGRAM: Final = (
         "machine",
         is_shared=True,
         meaning="""
-            Within the last minute, one of your [state machines](state-machines.md#failures) has failed, or has taken
-            0.5 s or more for one log entry or one query.
+            Within the last minute, one of your [state machines](../python/extensions.md#failures) has failed, or has
+            taken 0.5 s or more for one log entry or one query.
             """,
         remedy="""
             Fix the state machine that the text names. If `health` says that it "has not returned", a restart alone does
-            not help: see [a command that never returns](state-machines.md#a-command-that-never-returns).
+            not help: see [a command that never returns](../python/extensions.md#a-command-that-never-returns).
             """,
         ends="a minute after the last such fault",
     ),
