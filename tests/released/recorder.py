@@ -26,15 +26,17 @@ import pytest
 
 from raftcluster.codec import pack, unpack
 from raftcluster.consensus.applier import Applier
+from raftcluster.consensus.operations import Operation, encode_operation
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
+from raftcluster.internal.host import ChosenId
 from tests.long.fuzz.commands import Make
 from tests.long.fuzz.source import Source
 from tests.long.fuzz.surfaces.cluster import FOUNDER, GENESIS
 from tests.released import objects
 from tests.released.releases import NEWEST, before
 from tests.released.replay import FIRST_INDEX, Recording, load, replay, save, traced
-from tests.released.scenarios import OF_ADDITIONS, SCENARIOS, Entries
+from tests.released.scenarios import OF_ADDITIONS, SCENARIOS, Entries, OperationOf
 from tests.support.program import FEATURES, all_machines
 
 OF_MACHINES = re.compile(r"\b(Cluster|Config|Greylist|Lease|Lists|Notifications|Quarantine)Machine\b|cluster_log")
@@ -123,12 +125,19 @@ def from_fuzzer(machine: str, data: bytes) -> Log:
 
 
 def from_scenario(scenario: Callable[[], Entries]) -> Log:
-    machine, entries, size = scenario.__name__.partition("_")[0], [], limits.OPERATION_COMMANDS
-    for index, commands in enumerate(scenario(), FIRST_INDEX):
-        starts = range(0, len(commands), size)
-        packed = [pack([machine, index.to_bytes(8) + n.to_bytes(8), index, commands[n : n + size]]) for n in starts]
-        entries.append(entry(index * 1_000, packed))
-    return machine, entries
+    machine = scenario.__name__.partition("_")[0]
+    numbered = enumerate(scenario(), FIRST_INDEX)
+    return machine, [entry(index * 1_000, _packed(machine, index, step)) for index, step in numbered]
+
+
+def _packed(machine: str, index: int, step: list[Any] | OperationOf) -> list[bytes]:
+    """Return the operations of the entry that a scenario of this machine has yielded."""
+    if isinstance(step, OperationOf):
+        ident = ChosenId(step.chosen_id) if step.chosen_id else index.to_bytes(8) + bytes(8)
+        return [encode_operation(Operation(step.machine, ident, index - 1 - step.entries_late, step.commands))]
+    size = limits.OPERATION_COMMANDS
+    starts = range(0, len(step), size)
+    return [pack([machine, index.to_bytes(8) + n.to_bytes(8), index, step[n : n + size]]) for n in starts]
 
 
 def candidates(seed: int) -> Iterator[Log]:

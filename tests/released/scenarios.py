@@ -2,7 +2,7 @@
 
 They have large values, schemas, odd patterns, and tables at their limits.
 
-A scenario yields entries, each a list of commands; they are a second apart.
+A scenario yields entries, each a list of commands or an `OperationOf`; they are a second apart.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from hashlib import blake2b, sha256
 from itertools import product
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.config import limits as config_limits
@@ -21,14 +21,26 @@ from raftcluster.mail.greylist.lists import file_tables
 from raftcluster.mail.greylist.machine import aliases, check
 from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
 from raftcluster.mail.greylist.machine.settings import NAMES
-from raftcluster.mail.quarantine.machine import BATCH_MESSAGES
+from raftcluster.mail.quarantine.machine import BATCH_MESSAGES, HAND_OVER_MS
+from raftcluster.membership.state.tables import MAX_INVITATIONS
 from raftcluster.notifications import machine as notifications_machine
-from tests.long.fuzz.surfaces.cluster import GENESIS
+from tests.long.fuzz.surfaces.cluster import FACTS, FOUNDER, GENESIS
 from tests.long.fuzz.surfaces.lists import PATTERNS
 from tests.support.cluster_log import Log
 from tests.support.cluster_log import key as public_key
 
-Entries = Iterator[list[Any]]
+
+class OperationOf(NamedTuple):
+    """An entry that is for another machine than the scenario's, or has an id that a caller chose."""
+
+    machine: str
+    commands: list[Any]
+    chosen_id: bytes = b""
+    entries_late: int = 0
+    """The number of entries that were applied since it was sent."""
+
+
+Entries = Iterator[list[Any] | OperationOf]
 ORIGIN = ("anna", "mx1", "mx1")
 MANY = range(limits.HISTORY_REVISIONS + 2)
 
@@ -267,6 +279,119 @@ def config_pieces() -> Entries:
     yield [piece(0, 0, 10)]
 
 
+def cluster_invitations() -> Entries:
+    """Yield more invitations than are remembered. Those that have expired or were revoked make room."""
+
+    def invite(number: int, seconds: int = 3_600) -> list[Any]:
+        return ["invite", f"t{number}", b"k" * 32, f"mx{number}.example.net", seconds, []]
+
+    yield [GENESIS]
+    yield [invite(0, 2), *map(invite, range(1, MAX_INVITATIONS))]
+    for number in range(MAX_INVITATIONS, MAX_INVITATIONS + 4):
+        yield [invite(number)]
+    yield [["revoke", "t2"], ["revoke", "t1"], *(invite(MAX_INVITATIONS + n) for n in (4, 5, 6))]
+
+
+def _dismantle(name: str = FACTS[1], every_node: bool = True) -> list[Any]:
+    return ["attributed", ORIGIN, ["dismantle", "event-1", name, every_node, "a test"]]
+
+
+def cluster_dismantling() -> Entries:
+    """Yield `dismantle` without its confirmations, with them, repeated, and followed by other changes."""
+    yield from ([unpack(each)] for each in _two_voters().commands)
+    yield [_dismantle("another"), _dismantle(every_node=False)]
+    yield [_dismantle(), _dismantle()]
+    yield [["destroy", "event-2", FACTS[1], True, "", False], ["prefer", []]]
+    yield OperationOf("config", [["set", "late", 1, *ORIGIN, None]])
+
+
+def cluster_dismantling_too_late() -> Entries:
+    """Yield `dismantle` after `destroy`, whose decision stands."""
+    yield [GENESIS]
+    yield [["destroy", "event-2", FACTS[1], True, "", False], _dismantle()]
+
+
+def notifications_escalation() -> Entries:
+    """Yield each severity under a key that is open with each other one."""
+    yield []  # The features apply from the second entry on.
+    for first, second in product(notifications_machine.SEVERITIES, repeat=2):
+        key = f"{first} {second}"
+        yield [["publish", severity, "disk", key, None, 60_000, "mx1"] for severity in (first, second, first)]
+    yield [["acknowledge", position, "anna", "mx1"] for position in range(1, 6)]
+
+
+def _content(number: int, digest: bytes = bytes(32), seconds: int = 3_600) -> list[Any]:
+    """Return the fields of a held message with three recipients."""
+    envelope = [b"a@example.net", "", "", False, [[b"box%d@example.org" % n, "", ""] for n in range(3)]]
+    return [number.to_bytes(16), envelope, digest, 7, "1", "", seconds * 1_000, FOUNDER[1]]
+
+
+def _capture(number: int, seconds: int = 3_600) -> list[Any]:
+    return ["capture", *_content(number, seconds=seconds), bytes(32)]
+
+
+def quarantine_hand_over() -> Entries:
+    """Yield captures during pauses that are canceled, completed and abandoned, and during those of other members."""
+    node_id, node = FOUNDER[:2]
+    yield [_capture(0)]
+    yield [["hand-over", 5, node], ["end-hand-over", node_id, 0, "yes"], ["end-hand-over", node_id, 0, True]]
+    yield [["hand-over", "id-2", "mx2.example.org"], _capture(1), ["hand-over", "predecessor", node], _capture(2)]
+    for since, is_complete in ((5_000, False), (7_000, True)):  # These are the times of their entries.
+        yield [["hand-over", node_id, node], ["end-hand-over", node_id, 1, is_complete], _capture(3)]
+        yield [["end-hand-over", node_id, since, is_complete], _capture(since), ["merge", [], node]]
+    for _ in range(HAND_OVER_MS // 1_000 + 1):
+        yield [_capture(4)]
+
+
+def quarantine_merging() -> Entries:
+    """Yield copies of records that are new, known, expired, malformed, or have the id of another message."""
+
+    def copy(number: int, expires: int, *states: str, digest: bytes = bytes(32), captured: int = 1) -> list[Any]:
+        releases = [[n, state, 9, "id-9", "mx9", "anna", 1, 5, 1, 1, "250", 9] for n, state in enumerate(states, 1)]
+        return [_content(number, digest), bytes(32), captured, expires, releases]
+
+    def merge(*copies: Any) -> list[Any]:
+        return ["merge", list(copies), FOUNDER[1]]
+
+    day = 86_400_000
+    yield [_capture(1), _capture(2), _capture(3, seconds=2)]
+    yield [["claim", (1).to_bytes(16), 1, "id-1", "mx1", "anna", 60_000]]
+    yield [merge(copy(3, day), copy(4, 4_000), copy(5, 4_001), copy(6, 999 * day, captured=day))]
+    yield [merge(copy(1, day, "failed", "failed", "delivered"), copy(2, day, digest=b"x" * 32))]
+    yield [merge(copy(1, 1, "delivered", "delivered", "failed"))]
+    malformed = (5, copy(7, day, "claimed"), copy(7, day, *["failed"] * 4), copy(7, day, captured=-1))
+    yield [merge(copy(8, day), each) for each in malformed]
+    yield [["settings", {"messages": 1}, *ORIGIN]]
+    yield [merge(*(copy(n, day) for n in range(count))) for count in (BATCH_MESSAGES + 1, BATCH_MESSAGES)]
+
+
+def quarantine_division() -> Entries:
+    """Yield the commands that a dismantled cluster still applies, and one that it refuses."""
+    first, second = idents = [number.to_bytes(16) for number in (1, 2)]
+    yield [_capture(1), _capture(2), ["claim", first, 1, "id-1", "mx1", "anna", 60_000]]
+    yield [["keep", "id-1", idents]]
+    yield OperationOf("cluster", [_dismantle()])
+    yield [_capture(3), ["finish", first, 1, 1, True, "250", "anna", "mx1"]]
+    yield [["keep", "id-1", each] for each in ([second, 5], [first] * (BATCH_MESSAGES + 1), [first] * BATCH_MESSAGES)]
+    yield [["keep", "id-2", idents]]
+
+
+def quarantine_chosen_ids() -> Entries:
+    """Yield commands whose ids a caller chose: new, repeated, several at once, and retried after a passing refusal."""
+    first, second, third = (each * 16 for each in (b"a", b"b", b"c"))
+    node_id, node = FOUNDER[:2]
+    yield []  # The features apply from the second entry on.
+    yield OperationOf("quarantine", [_capture(1)], first)
+    yield OperationOf("quarantine", [_capture(2)], first)
+    yield OperationOf("quarantine", [_capture(3), ["nonsense"]], first + second)
+    yield [["hand-over", node_id, node]]
+    yield OperationOf("quarantine", [_capture(4)], third)
+    yield [["end-hand-over", node_id, 6_000, False]]
+    yield OperationOf("quarantine", [_capture(4)], third, entries_late=2)
+    for _ in range(2):
+        yield OperationOf("quarantine", [_capture(4)], third)
+
+
 SCENARIOS = (
     cluster,
     config,
@@ -281,7 +406,17 @@ SCENARIOS = (
     quarantine_upkeep,
     greylist_backlog,
     greylist_training,
+    config_pieces,
 )
 """The name of each scenario begins with that of its machine."""
-OF_ADDITIONS = (config_pieces,)
+OF_ADDITIONS = (
+    cluster_invitations,
+    cluster_dismantling,
+    cluster_dismantling_too_late,
+    notifications_escalation,
+    quarantine_hand_over,
+    quarantine_merging,
+    quarantine_division,
+    quarantine_chosen_ids,
+)
 """The scenarios of what the last release has added."""

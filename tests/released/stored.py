@@ -21,7 +21,7 @@ from typing import Annotated, Any
 import msgspec
 
 import raftcluster
-from raftcluster import Envelope, Mail, Migration, Node, Service, migration
+from raftcluster import Envelope, Mail, Migration, Node, Service, migration, once
 from raftcluster.codec import Value
 from raftcluster.machine import Tables
 from tests.support.helpers import eventually, free_ports
@@ -36,6 +36,8 @@ MAIL: dict[str, dict[str, Any]] = {
 }
 POOL: dict[str, Any] = {"sender": "news@shop.example", "recipient": "box@example.org"}
 """Mail that has passed from one host of a pool."""
+REQUEST = "kept for a day"
+"""The id of a `once` block whose result is stored."""
 BACKUPS = "/proc/self/cwd/backups"
 """The folder of the schedule: an absolute path that a test can put among its own files."""
 SETTINGS = {
@@ -211,6 +213,8 @@ def _use_features(node: Node, folder: Path) -> None:
     node.members.enable_feature("raftcluster.pinned-commands", deadline=60)  # It stores nothing but its name.
     node.members.enable_feature("raftcluster.config-pieces", deadline=60)  # Pieces leave the same rows as parts.
     assert node.propose(Tally.name, "pears") == 1
+    with once(REQUEST):
+        assert node.propose("counter", "plums") == 1
 
 
 def _log_spf_result(node: Node) -> None:

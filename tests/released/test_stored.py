@@ -14,12 +14,13 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster import LeaseHeld, Node, Rejected
+from raftcluster import LeaseHeld, Node, Rejected, once
 from raftcluster.errors import DataVersion
 from raftcluster.internal.host import PRODUCT as OWN_PRODUCT
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from tests.released.archives import state_at_its_time, unpack
 from tests.released.releases import having
-from tests.released.stored import MAIL, POOL, PRODUCT, Counter, Tally, read
+from tests.released.stored import MAIL, POOL, PRODUCT, REQUEST, Counter, Tally, read
 from tests.support.helpers import eventually, free_ports
 from tests.support.program import FEATURES
 
@@ -93,6 +94,9 @@ def check_decisions(node: Node, expected: dict[str, Any]) -> None:
     with pytest.raises(LeaseHeld), node.lease("nightly-scan"):
         pass
     assert node.propose("counter", "apples", deadline=SECONDS) == 3
+    if SAFE_DEFAULTS in expected.get("features", ()):
+        with once(REQUEST):
+            assert node.propose("counter", "plums", deadline=SECONDS) == 1, "the result that was kept"
     stranger = {"sender": "a@other.example", "recipient": "c@example.org"}
     answer = {"sender": "friend@far.example", "recipient": "box@example.org"}
     for feature, mail, reason in (

@@ -16,6 +16,7 @@ from pathlib import Path
 import httpx
 
 from tests.released.programs.pauses import SECONDS, Computer, Program
+from tests.released.releases import AFTER_1_0, NEWEST
 from tests.support.children import Child
 from tests.support.helpers import eventually
 
@@ -110,15 +111,18 @@ with raftcluster.Node.open("data", machines=[Messages()]) as node:
             messages.send("anna")
     except RateExceeded:
         print("refused")
-    print(messages.used("minute/anna"), messages.used("hour/anna"))
 """
-"""The manual has only the class, so this sends one message too many, and prints what each limit has counted."""
+"""The manual has only the class, so this sends one message too many."""
+USED_BY_WINDOW = '    print(messages.used("anna", 60), messages.used("anna", 3600))\n'
+USED_BY_KEY = '    print(messages.used("minute/anna"), messages.used("hour/anna"))\n'
+"""These print what each limit has counted. Up to release 1.0, each limit needs a key of its own."""
 
 
 def two_limits(released: Path) -> dict[str, str]:
     imports = "from raftcluster.objects import RateLimit, command\n"
     sources = docstring_blocks(released / "raftcluster/objects/rate_limit.py")
-    return {"main.py": imports + only_block(sources, "class Messages(") + WITH_MESSAGES}
+    used = USED_BY_WINDOW if NEWEST in AFTER_1_0 else USED_BY_KEY
+    return {"main.py": imports + only_block(sources, "class Messages(") + WITH_MESSAGES + used}
 
 
 def product(released: Path) -> dict[str, str]:
