@@ -180,6 +180,13 @@ class SocketCall(Call):
             return method
         return attrgetter(self.name)(owner) if self.run is None else partial(self.run, owner)
 
+    def check_arguments(self, signature: inspect.Signature, arguments: dict[str, Value]) -> None:
+        """Raise `TypeError` unless the call takes these arguments. `signature` is that of its `method`."""
+        signature.bind(**arguments)
+        passes_on = any(each.kind is each.VAR_KEYWORD for each in signature.parameters.values())
+        if passes_on and self.api is not None:
+            inspect.signature(self.api).bind(None, **arguments)
+
     def is_open_to(self, right: Right) -> bool:
         """Return True if a group with this right may make the call."""
         return self.right in (right, "read")

@@ -29,11 +29,13 @@ from raftcluster import (
     MissingPrivilege,
     NotRunning,
     RaftclusterError,
+    Rejected,
     Unavailable,
     Worker,
     once,
 )
 from raftcluster.internal.retries.request_ids import is_drawing
+from raftcluster.server.call_server import offered_calls
 from raftcluster.server.control_server import ControlServer, GroupServer
 from raftcluster.testing import Cluster
 from tests.library.generated_calls import BODY, IDS, VALUES, Runs, is_closed_to_workers, usual_value
@@ -267,6 +269,16 @@ def test_every_call_has_the_result_and_the_errors_of_the_node(site):
         if texts and texts[0] != "author":
             found += differences(site, path, {texts[0]: "no such\0thing"})
     assert not found, "\n".join(found)
+
+
+def test_every_call_rejects_an_argument_of_a_later_release(site):
+    for name, (call, owner) in offered_calls(site.node).items():
+        if not call.is_stream and call.shortcut is None:
+            declared = inspect.signature(call.method(owner)).parameters.values()
+            named = [each for each in declared if each.kind is not each.VAR_KEYWORD]
+            required = {each.name: None for each in named if each.default is each.empty}
+            with pytest.raises(Rejected, match=r"added.later|use a client of this version"):
+                site.client.call(name, **required, added_later=True)
 
 
 def test_client_has_objects_leases_and_the_identity_of_its_node(site):
