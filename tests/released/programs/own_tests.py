@@ -14,23 +14,35 @@ from tests.released.releases import NEWEST, environment, extract
 from tests.support.checkout import ROOT
 
 _TESTS = ("tests/examples", "tests/e2e/test_web_service.py")
-_PROGRAMS = ("README.md", "docs", "examples", "tests/support/python_pages.py")
+_PROGRAMS = ("README.md", "docs", "examples", "tests/support/digest_site.py", "tests/support/python_pages.py")
 _FIELDS_IN_THE_DIGEST = """
     address captured from_header id malware messages next number recipients revision sender state subject value
 """
+_TWO_LIMITS = """
+    class Messages(RateLimit, name="messages"):
+        @command
+        def send(self, user: str) -> None:
+            self.take(f"minute/{user}", limit=5, seconds=60)
+            self.take(f"hour/{user}", limit=100, seconds=3600)
+"""
+"""The example in the docstring of `RateLimit` in 1.0. Its test would otherwise run that of this checkout."""
 
-_UPGRADE_STEPS: list[tuple[str, str, str]] = [
+_FROM_1_0 = [
+    ("tests/examples/test_objects_guide.py", "inspect.cleandoc(RateLimit.__doc__)", repr(_TWO_LIMITS)),
+    ("tests/examples/test_objects_guide.py", "(raftcluster.Rejected) as refusal", "(raftcluster.TryAgain) as refusal"),
     ("tests/examples/test_examples.py", ", lab=True", ""),
     ("tests/examples/test_watchdog.py", 'Rejected, match="no method"', 'Exception, match="may not call"'),
     ("examples/digest/digest.py", "FoundMessageDict", "FoundMessage"),
     *(("examples/digest/digest.py", f'["{field}"]', f".{field}") for field in _FIELDS_IN_THE_DIGEST.split()),
+    ("examples/digest/digest.py", "['captured']", ".captured"),
     (
         "docs/python/your-own-class.md",
         "outcomes = batch.call()",
         "from raftcluster import Incomplete\ntry:\n    batch.call()\nexcept Incomplete:\n    outcomes = batch.outcomes",
     ),
 ]
-"""The edits that the changelog's upgrade steps ask for. Each has its file, the released text, and the new text."""
+_UPGRADE_STEPS = {"1.0.0": _FROM_1_0}
+"""The edits that the changelog's steps ask for, by release. Each has its file, the released text, and the new text."""
 
 
 def assert_pass(folder: Path) -> None:
@@ -42,8 +54,9 @@ def assert_pass(folder: Path) -> None:
     extract(NEWEST, folder, *_PROGRAMS, *_TESTS)
     # The manifests for Kubernetes use no library, and their tests need the packages of another nightly part.
     (folder / "tests/examples/test_manifests.py").unlink(missing_ok=True)
-    for name, released, upgraded in _UPGRADE_STEPS:
+    for name, released, upgraded in _UPGRADE_STEPS.get(NEWEST, []):
         file = folder / name
+        assert released in file.read_text(), f"{name} has no {released}"
         file.write_text(file.read_text().replace(released, upgraded))
     command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "-m", "nightly or not nightly", *_TESTS]
     done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)

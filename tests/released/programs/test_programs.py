@@ -32,6 +32,6 @@ def test_program_prints_the_expected_output_on_its_own_release(name: str, releas
     assert_same_output(PROGRAMS[name], released, tmp_path / "run", library=released)
 
 
-@pytest.mark.timeout(840)  # It runs some sixty tests with real nodes.
+@pytest.mark.timeout(840)  # It runs over a hundred tests with real nodes.
 def test_released_examples_pass_their_original_tests(tmp_path: Path) -> None:
     own_tests.assert_pass(tmp_path)
