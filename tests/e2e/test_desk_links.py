@@ -1,4 +1,4 @@
-"""The help desk's links that release 0.2 has stored on a single host. The release is installed from the history."""
+"""The help desk's links that the newest release has issued. The release is installed from the history."""
 
 from __future__ import annotations
 
@@ -17,8 +17,6 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 class DowngradableWebServed(Downgradable, WebServed):
     """A node with a web server that can change its version in both directions."""
-
-    release = "0.2.0"
 
 
 def answer(node: Served, token: str) -> int:
