@@ -21,6 +21,7 @@ from tests.support.children import Child
 from tests.support.helpers import eventually
 
 INIT = "raftcluster -C data init --name demo --node mx1 --listen 127.0.0.1:9777 --no-firewall"
+LIMITS = 'class Limits(Replicated, name="limits"):'
 
 
 def example(name: str, released: Path) -> dict[str, str]:
@@ -93,7 +94,7 @@ with raftcluster.Node.open("data", machines=[Limits(), Users(), Blocked(), Scans
 
 
 def objects(released: Path) -> dict[str, str]:
-    classes = blocks(released, "class OverLimit(", "class Users(", "class Blocked(", "class Scans(")
+    classes = blocks(released, LIMITS, "class Users(", "class Blocked(", "class Scans(")
     calls = blocks(released, "users = Users(node)", '"guest", User(', "= Blocked(node)", "= Scans(node)")
     return {"main.py": classes + WITH_OBJECTS + textwrap.indent(calls, "    ")}
 
@@ -164,7 +165,7 @@ with raftcluster.Node.open("/var/lib/jobs", extensions=[Watchdog]) as node:
 
 
 def tutorial(released: Path) -> dict[str, str]:
-    return {"limits.py": blocks(released, "class OverLimit("), "host.py": blocks(released, "for line in sys.stdin")}
+    return {"limits.py": blocks(released, LIMITS), "host.py": blocks(released, "for line in sys.stdin")}
 
 
 def type_into_three_hosts(computer: Computer) -> list[str]:
@@ -228,12 +229,14 @@ _LEFT_BY_OBJECTS = ["90 ['anna'] ['192.0.2.2']", "urgent.pdf", "nightly.pdf", "b
 _ONE_OF_TWO = ["action=DUNNO", "action=450 4.7.1 Too many recipients in the last hour, try again later"]
 
 PROGRAMS = {
-    "single-node": Program(single_node, run_main, [["1"], ["2"], ["3"], ["4"]]),
+    "single-node": Program(single_node, run_main, [["1"], ["2"], ["3"], ["4"]], last_in="1.0.0"),
     "objects": Program(objects, run_main, [["90 [] []"]] + [_LEFT_BY_OBJECTS] * 3),
     "two-limits": Program(two_limits, run_main, [["refused", "5 5"]] * 4),
     "product": Program(product, use_product, [["app1.example.org voter"]] * 4),
     "watchdog": Program(watchdog, use_product, [["[]"]] + [["['backup']"]] * 3),
-    "tutorial": Program(tutorial, type_into_three_hosts, [["ready", "ready", "ready", "70", "40", "10"]] * 4),
+    "tutorial": Program(
+        tutorial, type_into_three_hosts, [["ready", "ready", "ready", "70", "40", "10"]] * 4, last_in="1.0.0"
+    ),
     "groups": Program(
         partial(example, "groups.py"), add_to_group, [["day0"], ["day0"], ["day0", "day7"], ["day0", "day372", "day7"]]
     ),

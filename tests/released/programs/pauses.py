@@ -73,6 +73,8 @@ class Program(NamedTuple):
     """The output after each of `PAUSES`, under the newest release."""
     new_after: str | None = None
     """For a program that is not released yet, the newest release at the time when it was added."""
+    last_in: str | None = None
+    """For a program that the manual has dropped, the last release that has it. Delete it after the next release."""
 
 
 def assert_same_output(program: Program, released: Path, folder: Path, library: Path = ROOT) -> None:

@@ -13,7 +13,9 @@ from tests.released.releases import NEWEST, install
 
 pytestmark = pytest.mark.nightly(part="releases")
 
-RELEASED = [name for name, program in PROGRAMS.items() if program.new_after != NEWEST]
+RELEASED = [
+    name for name, program in PROGRAMS.items() if program.new_after != NEWEST and program.last_in in (None, NEWEST)
+]
 """A program is added before its first release is recorded, and runs from then on."""
 
 
