@@ -45,6 +45,9 @@ def _configuration_limits() -> dict[str, str]:
         "revisions that are kept of one key; the newest is always kept": (
             f"{core_limits.HISTORY_REVISIONS:,} and {_size(machine.HISTORY_BYTES)}"
         ),
+        f"revisions that are kept of one key if all are from the last {core_limits.HISTORY_SECONDS // 60} minutes": (
+            f"{core_limits.HISTORY_BURST:,} and {_size(machine.HISTORY_BYTES)}"
+        ),
         "changes that are kept in the log of all keys": f"{machine.CONFIG_CHANGES:,}",
     }
 

@@ -5,8 +5,8 @@ key's changes. The content is the value, None for a deletion, or [digest, size] 
 
 Tables
     values   key -> its current version
-    history  key + zero byte + revision (8 bytes) -> version. Each key keeps its newest `HISTORY_REVISIONS` versions,
-             up to a total of `HISTORY_BYTES`.
+    history  key + zero byte + revision (8 bytes) -> version. Each key keeps the versions that `history_limits`
+             specifies, up to a total of `HISTORY_BYTES`.
     kept     key -> the fields of `KeyHistory`
     changes  revision -> [digest of the previous change, time, [[key, number, digest of the version], ...]]. The rows
              form a hash chain (see `change_chain`), and cover at most the newest `CONFIG_CHANGES` key changes.
@@ -42,7 +42,7 @@ This module is pure: it uses no clock and does no input or output.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import cache
 from hashlib import sha256
 from itertools import islice
@@ -70,7 +70,10 @@ from raftcluster.config.schema import Validation, check_document, check_setting
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.machines.backward_scan import scan_back
+from raftcluster.internal.machines.confinement import has_safe_defaults
 from raftcluster.internal.machines.feature_gate import FeatureTable, GatedMachine
+from raftcluster.internal.machines.history_limits import DROPS_PER_CHANGE, is_outdated
 from raftcluster.internal.machines.machine_parts import (
     NUMBER,
     STATE,
@@ -334,9 +337,9 @@ def read_keys(tables: ReadTables, prefix: str, after: str, limit: int) -> list[s
 
 def read_history(tables: ReadTables, key: str, limit: int) -> list[PackedVersion]:
     """Return the newest `limit` versions of `key`, newest first."""
-    start = key.encode() + b"\0"
-    rows = tables.scan(HISTORY, start, key.encode() + b"\1", limit=core_limits.HISTORY_REVISIONS)
-    return [read_packed_version(tables, key, row) for _, row in rows[::-1][: max(0, limit)]]
+    name = key.encode()
+    rows = scan_back(tables, HISTORY, name + b"\0", name + b"\1", max(0, min(limit, core_limits.HISTORY_REVISIONS)))
+    return [read_packed_version(tables, key, row) for _, row in rows]
 
 
 def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> ChangePage | None:
@@ -374,12 +377,10 @@ def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: i
             break
         name, _ = rows[0]
         key = name.decode()
-        until = tables.scan(
-            HISTORY, name + b"\0", name + b"\0" + NUMBER.pack(revision + 1), core_limits.HISTORY_REVISIONS
-        )
-        if until:
-            found.append(entry_of(tables, key, until[-1][1]))
-            budget.spend(sum(len(row) for _, row in until), unpacked=size_of(until[-1][1]))
+        if latest := scan_back(tables, HISTORY, name + b"\0", name + b"\0" + NUMBER.pack(revision + 1), 1):
+            ((_, row),) = latest
+            found.append(entry_of(tables, key, row))
+            budget.spend(0, unpacked=size_of(row))
         elif KeyHistory(*codec.unpack(rows[0][1])).forgotten:
             raise Forgotten(f"what {key} was at revision {revision} is no longer kept", subject=key)
         else:
@@ -487,22 +488,23 @@ def _transact(
     _check_size(tables, changes)
     revision = read_revision(tables) + 1
     validation = Validation()
-    changed: dict[str, list[Value]] = {}
-    unpack_schema = cache(codec.unpack)
+    histories: dict[str, KeyHistory] = {}
+    changed: list[Value] = []
+    unpack_schema = codec.unpack if len(changes) == 1 else cache(codec.unpack)
     kind: int
     content: Value
     for change in changes:
         match change:
             case ["set", key, value]:
-                _check_change(tables, key, changed)
+                _check_change(key, histories)
                 kind = PLAIN
                 content = value
             case ["blob", key, bytes(digest)]:
-                _check_change(tables, key, changed)
+                _check_change(key, histories)
                 kind = BLOB
                 content = [digest, blobs.read_complete(tables, digest).size]
             case ["delete", key]:
-                _check_change(tables, key, changed)
+                _check_change(key, histories)
                 kind = DELETED
                 content = None
             case _:
@@ -510,10 +512,11 @@ def _transact(
         if kind != DELETED and (schema := read_schema(tables, key, unpack_schema)) is not None:
             value = codec.unpack(blobs.read_packed(tables, content[0])) if kind == BLOB else content
             check_setting(schema.document, schema.prefix, shared_key(key), value, validation)
-        changed[key] = _store(tables, key, [revision, kind, content, author, reason, node, time])
-    for key in changed:  # trim last: a large value that one key's history drops may be another key's new one
-        _trim(tables, key.encode())
-    _append_change(tables, revision, time, list(changed.values()))
+        histories[key], digest = _store(tables, key, [revision, kind, content, author, reason, node, time])
+        changed.append([key, histories[key].changes, digest])
+    for key, kept in histories.items():  # trim last: a large value that one key drops may be another key's new one
+        _trim(tables, key.encode(), kept, time)
+    _append_change(tables, revision, time, changed)
     put_number(tables, LAST, revision)
     return revision
 
@@ -557,38 +560,43 @@ def _check_condition(tables: ReadTables, condition: Value) -> None:
             raise malformed()
 
 
-def _check_change(tables: ReadTables, key: Value, changed: dict[str, list[Value]]) -> None:
+def _check_change(key: Value, changed: Container[str]) -> None:
     check_key(key)
     if key in changed:
         raise Rejected(f"{key} is changed twice in one transaction", subject=key)
 
 
-def _store(tables: Tables, key: str, version: list[Value]) -> list[Value]:
-    """Store `version` as the newest version of `key`. Return its [key, number, digest] for the `changes` table."""
+def _store(tables: Tables, key: str, version: list[Value]) -> tuple[KeyHistory, bytes]:
+    """Store `version` as the newest version of `key`. Return the key's new counters, and the version's digest."""
     name = key.encode()
     deleted = version[1] == DELETED
     if deleted and tables.get(VALUES, name) is None:
         raise Rejected(f"{key} is not set", subject=key)
     changes, forgotten, size = read_kept(tables, name)
     row = codec.pack([*version, changes + 1])
+    size += len(row)
     if version[1] == BLOB:
         blobs.add_reference(tables, version[2][0])
+        size += version[2][1]
     if deleted:
         tables.delete(VALUES, name)
     else:
         tables.put(VALUES, name, row)
     tables.put(HISTORY, name + b"\0" + NUMBER.pack(version[0]), row)
-    tables.put(KEPT, name, codec.pack([changes + 1, forgotten, size + size_of(row)]))
-    return [key, changes + 1, digest_of(row)]
+    tables.put(KEPT, name, codec.pack([changes + 1, forgotten, size]))
+    return KeyHistory(changes + 1, forgotten, size), digest_of(row)
 
 
-def _trim(tables: Tables, name: bytes) -> None:
-    """Drop the oldest versions of a key beyond `HISTORY_REVISIONS` and `HISTORY_BYTES`."""
-    changes, forgotten, size = read_kept(tables, name)
+def _trim(tables: Tables, name: bytes, kept: KeyHistory, time: int) -> None:
+    """Drop the oldest versions of a key that are outdated, or beyond `HISTORY_BYTES`."""
+    changes, forgotten, size = kept
     while changes - forgotten > 1 and (changes - forgotten > core_limits.HISTORY_REVISIONS or size > HISTORY_BYTES):
         ((oldest, row),) = tables.scan(HISTORY, name + b"\0", name + b"\1", limit=1)
+        _, kind, content, *_, changed_at, _ = codec.unpack(row)
+        has_dropped_enough = forgotten - kept.forgotten >= DROPS_PER_CHANGE and has_safe_defaults()
+        if size <= HISTORY_BYTES and (has_dropped_enough or not is_outdated(changes - forgotten, time - changed_at)):
+            return
         tables.delete(HISTORY, oldest)
-        _, kind, content, *_ = codec.unpack(row)
         if kind == BLOB:
             blobs.remove_reference(tables, content[0])
         _forget(tables, oldest[len(name) + 1 :])

@@ -18,8 +18,11 @@ from raftcluster.internal.host import Host
 
 NAMED_ITEMS: Final = 20
 """Maximum number of keys or entries listed by name for one change. The rest are only counted."""
-PAGE_CHANGES: Final = 100
-"""Maximum number of changes that a trail reads at a time, when a node records them as events."""
+PAGE_CHANGES: Final = 250
+"""Maximum number of changes that a trail reads at a time, when a node records them as events.
+
+A page takes a turn of the tick thread and a sync, as a commit does, so it must hold more changes than a usual commit.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,10 +98,10 @@ def author_fields(author: str, reason: str, origin: str, time: int) -> dict[str,
     return {"author": author, "reason": reason, "origin": origin, "changed": utc_time(time)}
 
 
-def missed(event: str, reached: int, next_kept: int) -> TrailStep:
+def missed(event: str, reached: int, next_kept: int, **fields: Field) -> TrailStep:
     """Return a step that skips the changes between `reached` and `next_kept`, which are no longer kept.
 
-    The step records `event`, with the numbers of the first and the last skipped change.
+    The step records `event`, with the numbers of the first and the last skipped change, and any other `fields`.
     """
     last = next_kept - 1
-    return TrailStep(last, event, {"first": reached + 1, "last": last})
+    return TrailStep(last, event, {"first": reached + 1, "last": last, **fields})

@@ -10,9 +10,10 @@ records may be sent anywhere.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from functools import cached_property, lru_cache
 from string import Formatter
 from typing import Any, Final
 
@@ -40,10 +41,15 @@ class EventKind:
     @property
     def fields(self) -> tuple[str, ...]:
         """The names of the fields that every event of this kind has."""
-        return (*(name for _, name, _, _ in Formatter().parse(self.text) if name), *self.unspoken)
+        return (*_names_in(self.text), *self.unspoken)
 
 
-@dataclass(frozen=True, slots=True)
+@lru_cache(256)
+def _names_in(template: str) -> tuple[str, ...]:
+    return tuple(name for _, name, _, _ in Formatter().parse(template) if name)
+
+
+@dataclass(frozen=True)
 class Event:
     """One recorded event."""
 
@@ -61,7 +67,7 @@ class Event:
     node: str
     fields: Mapping[str, Field]
 
-    @property
+    @cached_property
     def message(self) -> str:
         """The formatted message. Always a single line, whatever the fields contain."""
         return self.kind.text.format(**{name: _shown(value) for name, value in self.fields.items()})
@@ -85,7 +91,7 @@ class Event:
 
 def utc_time(milliseconds: int) -> str:
     """Format a cluster time as the UTC timestamp used in event fields."""
-    return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(milliseconds // 1000))
 
 
 def _shown(value: Field) -> str:
@@ -94,7 +100,12 @@ def _shown(value: Field) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     text = ", ".join(value) if isinstance(value, list | tuple) else str(value)
-    return "".join(sign if sign.isprintable() else "?" for sign in text) or "-"
+    return printable(text) or "-"
+
+
+def printable(text: str) -> str:
+    """Replace each character that cannot be printed with a question mark."""
+    return text if text.isprintable() else "".join(sign if sign.isprintable() else "?" for sign in text)
 
 
 CATALOGUE: Final = {

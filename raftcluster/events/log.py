@@ -27,6 +27,7 @@ EVENT_LOG_BYTES: Final = 1 * MIB
 """Size at which the event file is rotated. A node writes a few dozen events a day."""
 EVENT_LOGS: Final = 4
 """Number of rotated event files to keep."""
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 class EventLog:
@@ -108,8 +109,7 @@ class EventLog:
 
 def encode(record: Mapping[str, Any]) -> bytes:
     """Encode a record as a line of the event file. Raises `ValueError` for values that JSON cannot represent."""
-    body = json.dumps(record, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    data = body.encode("utf-8", "replace")
+    data = _ENCODER.encode(record).encode("utf-8", "replace")
     return b"%08x %s\n" % (zlib.crc32(data), data)
 
 

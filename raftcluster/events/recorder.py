@@ -58,7 +58,9 @@ class Recorder:
             KeyError: There is no such kind.
             ValueError: The fields do not match those of the kind.
         """
-        return self._emit(self._store([self._event(name, fields)])[0])
+        events = self._store([self._event(name, fields)])
+        self._emit(events)
+        return events[0]
 
     def note(self, name: str, **fields: Field) -> None:
         """Record an event on a best-effort basis.
@@ -81,8 +83,7 @@ class Recorder:
             log.error("event %s is not in %s: %s", names, self.file.path, error, exc_info=is_defect)
             with self._lock:
                 self._unwritten += events
-        for event in events:
-            self._emit(event)
+        self._emit(events)
 
     def retry(self) -> None:
         """Try again to write the buffered events.
@@ -99,14 +100,17 @@ class Recorder:
             self._write_unwritten()
             return [replace(event, sequence=number) for number, event in enumerate(events, self._append(events))]
 
-    def _emit(self, event: Event) -> Event:
-        self.system_log.send(event)
-        level = logging.WARNING if SEVERITIES[event.kind.severity] <= SEVERITIES["warning"] else logging.INFO
-        # Error trackers group records by their template, so the event's name is part of it. Applications' log filters
-        # read the name from the first argument, which `%.0s` takes without printing it.
-        template = event.kind.name.replace("%", "%%") + "%.0s: %s"
-        log.log(level, template, event.kind.name, event.message)
-        return event
+    def _emit(self, events: Sequence[Event]) -> None:
+        has_system_log = self.system_log.system()
+        for event in events:
+            if has_system_log:
+                self.system_log.send(event)
+            level = logging.WARNING if SEVERITIES[event.kind.severity] <= SEVERITIES["warning"] else logging.INFO
+            if log.isEnabledFor(level):
+                # Error trackers group records by their template, so the event's name is part of it. Applications' log
+                # filters read the name from the first argument, which `%.0s` takes without printing it.
+                template = event.kind.name.replace("%", "%%") + "%.0s: %s"
+                log.log(level, template, event.kind.name, event.message)
 
     def _write_unwritten(self) -> None:
         while self._unwritten:

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
-from raftcluster.events.catalogue import SEVERITIES, Event, Field
+from raftcluster.events.catalogue import SEVERITIES, Event, Field, printable
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import caller_identity
 from raftcluster.transport.memory_file import memory_file
@@ -196,7 +196,7 @@ def _syslog_value(value: Field) -> str:
     if value is None:
         return ""
     text = ",".join(value) if isinstance(value, list | tuple) else str(value)
-    return escaped("".join(sign if sign.isprintable() else "?" for sign in text))
+    return escaped(printable(text))
 
 
 def escaped(value: str) -> str:

@@ -1,4 +1,4 @@
-"""A state machine's audit trail: entries ("acts") numbered from 1. The newest `limits.HISTORY_REVISIONS` are kept.
+"""A state machine's audit trail: entries ("acts") numbered from 1. `history_limits` says which are kept.
 
     acts      number (8) -> the act's fields
     state     "acts" -> the newest act's number
@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.internal import limits
+from raftcluster.internal.machines.history_limits import trim_trail
 from raftcluster.internal.machines.machine_parts import NUMBER, put_number, read_number
 from raftcluster.machine import ReadTables, Tables
 
@@ -23,13 +23,12 @@ ACTS: Final = "acts"
 NEWEST: Final = b"acts"
 
 
-def record(tables: Tables, fields: Sequence[Value]) -> None:
-    """Append an entry to the trail, and drop the oldest if the trail is full."""
+def record(tables: Tables, fields: Sequence[Value], time_field: int) -> None:
+    """Append an entry to the trail, and drop outdated ones. `time_field` is the position of each entry's time."""
     number = read_newest(tables) + 1
     put_number(tables, NEWEST, number)
     tables.put(ACTS, NUMBER.pack(number), codec.pack(list(fields)))
-    if number > limits.HISTORY_REVISIONS:
-        tables.delete(ACTS, NUMBER.pack(number - limits.HISTORY_REVISIONS))
+    trim_trail(tables, ACTS, number, fields[time_field], lambda row: codec.unpack(row)[time_field])
 
 
 def read_newest(tables: ReadTables) -> int:

@@ -1,6 +1,6 @@
 """The auditor: a thread that records events about the cluster as this node sees it.
 
-It is woken by commands of the `cluster` state machine, leadership changes and `post`, and otherwise runs every
+It is woken by commands of the audited state machines, leadership changes and `post`, and otherwise runs every
 `INTERVAL_SECONDS`. It compares the members and certificates with the state that it last saw, has `ChangeFeed` record
 the new changes of each state machine, and tracks the leader.
 
@@ -41,16 +41,8 @@ FILE: Final = "audit.json"
 """The file in the data directory that holds the cluster state that the auditor last saw."""
 INTERVAL_SECONDS: Final = 0.5
 """Interval at which the auditor polls for changes if nothing wakes it."""
-BURST_ENTRIES: Final = 8
-"""Number of log entries with audited changes after which the auditor is woken before its interval is over.
-
-An entry may have many changes, and some trails keep only the last `limits.HISTORY_REVISIONS`.
-"""
 GATHER_SECONDS: Final = 0.1
-"""Delay after a change to the cluster's tables, so that a burst of entries needs only one comparison.
-
-Such entries come in bursts: a new generation of certificates takes a dozen.
-"""
+"""Delay after a change, so that a burst of log entries needs only one comparison, and its events share their syncs."""
 POLL_SECONDS: Final = 5.0
 """Interval at which all audit trails are read.
 
@@ -113,7 +105,6 @@ class Auditor(Background):
         self._machines = {trail.machine for trail in trails}
         # For each state machine, a flag that is set while it may have new changes.
         self._new = {trail.machine: threading.Event() for trail in trails if not trail.is_polled}
-        self._unread_entries = 0
         self._next_full_report = 0.0
         for machine in self._new:
             host.on_apply(machine, partial(self._on_command, machine))
@@ -179,9 +170,7 @@ class Auditor(Background):
 
     def _on_command(self, machine: str, index: int) -> None:
         self._new[machine].set()
-        self._unread_entries += 1
-        if self._unread_entries >= BURST_ENTRIES:
-            self._wake.set()
+        self._wake.set()
 
     def _on_cluster_command(self, index: int) -> None:
         self._changed.set()
@@ -193,8 +182,9 @@ class Auditor(Background):
         is_complete = False
         try:
             with self._job.step():
-                if self._changed.is_set():
+                if any(flag.is_set() for flag in (self._changed, *self._new.values())):
                     self._closed.wait(GATHER_SECONDS)
+                if self._changed.is_set():
                     self._changed.clear()
                     self._compare()
                 self._report_changes()
@@ -221,7 +211,6 @@ class Auditor(Background):
 
     def _report_changes(self) -> None:
         """Record events for the new audit trail entries of each state machine that may have changed."""
-        self._unread_entries = 0
         machines = {name for name, event in self._new.items() if event.is_set()}
         if time.monotonic() >= self._next_full_report:
             self._next_full_report = time.monotonic() + POLL_SECONDS

@@ -21,6 +21,7 @@ from raftcluster.internal.waiting import cursors as stream
 from raftcluster.internal.waiting.aio import Iteration
 from raftcluster.internal.waiting.cursors import FellBehind
 from tests.support.helpers import eventually
+from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalHost, MemoryRows
 
 
@@ -272,7 +273,7 @@ def test_history_queries_return_results_from_all_pages(config: Config, monkeypat
 
 
 def test_reading_a_pruned_revision_raises_an_error(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
+    shorten_histories(monkeypatch, 3)
     config.transact([], [("set", "a", 0), ("set", "b", 0)])
     for number in range(1, 6):
         config.set("a", number)
@@ -378,7 +379,7 @@ def test_watch_does_not_poll_while_idle(host: LocalHost, config: Config, monkeyp
 
 
 def test_watch_raises_an_error_if_unread_changes_were_pruned(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 5)
+    shorten_histories(monkeypatch, 5)
     watch = config.watch("a")
     for number in range(20):
         config.set("a", number)

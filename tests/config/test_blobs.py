@@ -23,6 +23,7 @@ from raftcluster.config.rules import CyclicValue, InvalidValue, RevisionMismatch
 from raftcluster.errors import OutcomeUnknown, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.machines.machine_parts import STATE
+from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalHost, MemoryRows
 
 LARGE = 600_000
@@ -167,7 +168,7 @@ def test_pruning_history_keeps_a_blob_reused_by_another_key(
     host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A value must survive the removal of its last version if the same transaction sets another key to it."""
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 2)
+    shorten_histories(monkeypatch, 2)
     config.set("a", text(1))
     config.set("a", text(2))
     assert config.transact([], [("set", "a", text(3)), ("set", "b", text(1))], deadline=1.0) == 3
@@ -318,7 +319,7 @@ CHANGES = st.lists(
 def test_blobs_are_kept_only_while_the_history_references_them(changes: list[tuple[str, int | None, bool]]) -> None:
     """After any changes and abandoned uploads, two nodes keep exactly the values that their histories refer to."""
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(limits, "HISTORY_REVISIONS", 3)
+        shorten_histories(patched, 3)
         patched.setattr(config_limits, "CONFIG_INLINE_BYTES", 50)
         patched.setattr(config_limits, "CONFIG_PART_BYTES", 40)
         patched.setattr(config_machine, "HISTORY_BYTES", 700)

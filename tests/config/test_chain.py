@@ -16,8 +16,8 @@ from raftcluster.config import machine as config_machine
 from raftcluster.config.api import Config
 from raftcluster.config.change_chain import ProofPosition, prove, read_proof
 from raftcluster.config.machine import CHANGES, HEAD, HISTORY, KEPT, VALUES, ConfigMachine, digest_of
-from raftcluster.internal import limits
 from raftcluster.internal.machines.machine_parts import NUMBER
+from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
 
 
@@ -54,7 +54,7 @@ def test_unmodified_history_passes_verification(cluster: RevisedConfig) -> None:
 
 def test_verify_tolerates_concurrent_config_changes(cluster: RevisedConfig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "ROWS", 1)
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
+    shorten_histories(monkeypatch, 4)
     monkeypatch.setattr(config_machine, "CONFIG_CHANGES", 12)
     place, number = ProofPosition(), 0
     while not place.done:
@@ -212,7 +212,7 @@ def test_hash_chain_verifies_after_history_is_pruned(
     changes: list[tuple[str, int | None]], versions: int, listed: int
 ) -> None:
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(limits, "HISTORY_REVISIONS", versions)
+        shorten_histories(patched, versions)
         patched.setattr(config_machine, "CONFIG_CHANGES", listed)
         patched.setattr(history, "ROWS", 2)
         host = LocalHost([ConfigMachine()])

@@ -28,6 +28,7 @@ from raftcluster.config.machine import (
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.machine import StateMachine
+from tests.support.histories import shorten_histories
 from tests.support.local_host import MachineHost
 
 
@@ -215,7 +216,7 @@ def test_compare_and_set_requires_the_current_revision(cluster: ConfigHost) -> N
 
 
 def test_history_is_bounded_per_key(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
+    shorten_histories(monkeypatch, 4)
     cluster.set("other", 0)
     for number in range(10):
         cluster.set("key", number)
@@ -250,7 +251,7 @@ def test_read_changes_starts_after_the_given_revision(cluster: ConfigHost) -> No
 
 
 def test_reading_pruned_changes_returns_none(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
+    shorten_histories(monkeypatch, 3)
     for number in range(5):
         cluster.set("key", number)
     assert read_changes(cluster.rows, "", 1, 10) is None

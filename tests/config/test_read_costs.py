@@ -13,6 +13,7 @@ from raftcluster.config.api import Config
 from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.internal import limits
 from tests.support.helpers import eventually
+from tests.support.histories import shorten_histories
 from tests.support.local_host import MachineHost, MemoryRows
 from tests.support.parts import closing_part
 
@@ -121,7 +122,7 @@ def test_keys_outside_the_prefix_count_toward_the_page_limit(host):
 @pytest.mark.parametrize("prefix", ["", "a/", "n"])
 def test_cache_stays_correct_when_keys_change_during_pagination(host, monkeypatch, prefix):
     monkeypatch.setattr(machine, "CONFIG_CHANGES", 60)
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 2)
+    shorten_histories(monkeypatch, 2)
     chance = random.Random(os.environ.get("SEED", "1"))
     shared = [f"{folder}/{number}" for folder in "an" for number in range(15)]
     keys = [start + key for start in ("", "nodes/mx1/", "nodes/mx10/") for key in shared]

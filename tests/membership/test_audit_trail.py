@@ -13,6 +13,7 @@ from raftcluster.membership.state.machine import COMMANDS
 from raftcluster.membership.state.records import SCHEMA
 from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
 from tests.support.cluster_log import Log, genesis, pin
+from tests.support.histories import shorten_histories
 
 FACTS = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]
 FOUNDER = ["n1", "mx1", "192.0.2.1", 9777, "mta/1.0"]
@@ -170,7 +171,7 @@ def test_command_with_nested_audit_metadata_is_rejected() -> None:
 
 
 def test_trimming_keeps_the_newest_entries_without_renumbering_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_trail, "MAX_ENTRIES", 3)
+    shorten_histories(monkeypatch, 3)
     log = founded()
     for _ in range(5):
         log.apply_attributed("transfer", "")

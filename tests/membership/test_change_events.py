@@ -26,7 +26,6 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import Content, QuarantineMachine
 from raftcluster.membership.joining.creation import init
 from raftcluster.membership.reporting.change_events import Change, ObservedCluster, changes
-from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
@@ -37,6 +36,7 @@ from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import certificate_hash, public_key
 from tests.support.helpers import eventually
 from tests.support.hierarchy import Hierarchy
+from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalHost
 from tests.support.program import AUDIT_TRAILS, EVENT_KINDS
 
@@ -349,7 +349,7 @@ def test_actions_on_quarantined_messages_are_logged_with_audit_details(
         ("quarantine-discarded", {"message_id": ident.hex(), "delivered": 1, **joe, "changed": later}),
     ]
     assert b"a-reference" not in again.directory.events.read_bytes()
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
+    shorten_histories(monkeypatch, 3)
     for number in range(2, 8):
         do("discard", captured(number), "joe", "mx8")
     third = RunningAuditor(cluster, tmp_path)
@@ -384,7 +384,7 @@ def test_each_admin_action_is_logged_exactly_once(
         lambda: [each["action"] for each in again.audit_entries()] == ["init", "invite", "revoke"], what="once each"
     )
     again.stop()
-    monkeypatch.setattr(audit_trail, "MAX_ENTRIES", 2)
+    shorten_histories(monkeypatch, 2)
     for number in range(5, 9):
         administer("invite", f"t{number}", b"k" * 32, f"mx{number}", 60, [])
     third = RunningAuditor(cluster, tmp_path)
@@ -397,7 +397,7 @@ def test_each_admin_action_is_logged_exactly_once(
 def test_restarted_node_logs_a_gap_in_the_config_history(
     cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
+    shorten_histories(monkeypatch, 3)
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.stop()
@@ -407,7 +407,8 @@ def test_restarted_node_logs_a_gap_in_the_config_history(
     eventually(lambda: "config-missed" in again.names())
     again.stop()
     (missed,) = (each["fields"] for each in log.read(again.directory.events) if each["event"] == "config-missed")
-    assert missed == {"first": 1, "last": 9}
+    assert missed == {"first": 1, "last": 6}
+    assert again.names().count("config-changed") == 3, "the changes that are still kept"
 
 
 def test_leader_change_is_logged_even_if_the_leader_is_not_a_known_member(
@@ -463,3 +464,50 @@ def test_concurrent_join_refusals_are_both_logged(cluster: WatchedCluster, tmp_p
     others[0].join(60)
     assert len(auditor._refused) == REFUSED_HOSTS
     assert audited.stop().count("join-refused") == 2
+
+
+CHANGES = {
+    "cluster-changed": lambda n: ("cluster", attributed(["invite", f"t{n}", b"k" * 32, f"h{n}", 60, []], "", "", "")),
+    "config-changed": lambda n: ("config", ["set", "a", n, "", "", "mx7", None]),
+    "greylist-configured": lambda n: ("greylist", ["settings", {"delay": 60 + n}, "", "", None, "mx7"]),
+    "greylist-forgotten": lambda n: ("greylist", ["forget", {"triplet": n.to_bytes(16)}, "", "mx7", ""]),
+    "greylist-lists-changed": lambda n: ("lists", ["add", [["allow", "sender", "<>", "", None]], "", "mx7", "", True]),
+    "quarantine-settings": lambda n: ("quarantine", ["settings", {"messages": 1000 + n}, "", "mx7", ""]),
+}
+
+
+@pytest.mark.parametrize("event", CHANGES)
+@pytest.mark.parametrize(
+    ("pause", "longest", "lost"),
+    [(limits.HISTORY_SECONDS - 1, 100, 0), (limits.HISTORY_SECONDS, 100, 6), (0, 5, 4)],
+    ids=["burst", "outdated", "endless"],
+)
+def test_late_auditor_records_a_whole_burst_and_reports_any_other_gap(
+    cluster: WatchedCluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    event: str,
+    pause: int,
+    longest: int,
+    lost: int,
+) -> None:
+    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
+    monkeypatch.setattr(limits, "HISTORY_BURST", longest)
+    audited = RunningAuditor(cluster, tmp_path)
+    eventually(lambda: "leader-changed" in audited.names())
+    audited.stop()
+    earlier = len(list(log.read(audited.directory.events)))
+    for number in range(8):
+        cluster.host.propose(*CHANGES[event](number))
+    cluster.host.now += 1000 * pause
+    cluster.host.propose(*CHANGES[event](8))
+
+    again = RunningAuditor(cluster, tmp_path)
+
+    def recorded() -> list[dict[str, Any]]:
+        return list(log.read(again.directory.events))[earlier:]
+
+    eventually(lambda: sum(each["event"] == event for each in recorded()) == 9 - lost)
+    again.stop()
+    gaps = [each["fields"] for each in recorded() if each["event"].endswith("-missed")]
+    assert [each["last"] - each["first"] + 1 for each in gaps] == ([lost] if lost else [])

@@ -20,10 +20,10 @@ from raftcluster.config import limits as config_limits
 from raftcluster.config.blobs import BLOBS, PARTS, UPLOADS, parts_of, read_blob
 from raftcluster.config.change_chain import ProofPosition, prove
 from raftcluster.config.machine import HISTORY, entry_of
-from raftcluster.internal import limits
 from raftcluster.machine import ReadTables
 from tests.simulation.simulation import Simulation
 from tests.simulation.workload import Client
+from tests.support.histories import shorten_histories
 
 pytestmark = pytest.mark.slow
 
@@ -93,7 +93,7 @@ def test_crashes_leave_no_partial_values_or_orphaned_chunks(profile: str, monkey
     monkeypatch.setattr(config_limits, "CONFIG_INLINE_BYTES", 60)
     monkeypatch.setattr(config_limits, "CONFIG_PART_BYTES", 100)
     monkeypatch.setattr(blobs, "CONFIG_UPLOAD_SECONDS", 5.0)
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 6)
+    shorten_histories(monkeypatch, 6)
     known = {pack(document(number)) for number in range(UPLOADERS)}
     states: list[str] = []
     for seed in range(7_000, 7_004):

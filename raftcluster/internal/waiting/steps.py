@@ -30,7 +30,7 @@ Steps = Callable[..., Coroutine[Any, Any, Any]]
 WRITES_AT_ONCE: Final = 64
 """Maximum number of concurrent stepwise calls of one kind in an event loop, or on one of the node's sockets.
 
-That many make the cost of a commit small. Far more would overrun an audit trail before the nodes have read it.
+That many make the cost of a commit small. Far more would make one log entry hold up the other calls.
 """
 SMALL_ITEMS: Final = 64
 SMALL_LENGTH: Final = 8 * limits.KIB

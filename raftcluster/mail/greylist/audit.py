@@ -5,16 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftcluster.codec import Value
-from raftcluster.events.audit import NAMED_ITEMS, PAGE_CHANGES, Audited, AuditTrail, TrailStep, author_fields
+from raftcluster.events.audit import NAMED_ITEMS, PAGE_CHANGES, Audited, AuditTrail, TrailStep, author_fields, missed
 from raftcluster.events.catalogue import EventKind
-from raftcluster.internal import limits
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.greylist.dns.blocklists import without_keys
 from raftcluster.mail.greylist.lists import machine as lists
-from raftcluster.mail.greylist.machine.machine import NAME, RecordsAct, read_acts, read_settings, read_settings_history
+from raftcluster.mail.greylist.machine.machine import (
+    NAME,
+    RecordsAct,
+    read_acts,
+    read_settings,
+    read_settings_changes,
+    read_settings_history,
+)
 
 EVENT_KINDS: Final = (
     EventKind(
@@ -51,6 +56,14 @@ EVENT_KINDS: Final = (
         "greylist records were imported: {what}, by {author} at {origin}, {changed}, reason: {reason}",
         "An import of greylist records has begun.",
     ),
+    EventKind(
+        "a3f6c1d2-7b48-4e95-8d0a-52c9e7b41f63",
+        "greylist-missed",
+        "warning",
+        "changes {first} to {last} of the greylist's {part} were made while this node was away and are no longer kept",
+        "Changes of the greylist's `settings`, `lists` or `records` that were made while this node was down are no "
+        "longer recorded. Other nodes have the events.",
+    ),
 )
 _RECORDS_EVENTS: Final = {"forgotten": "greylist-forgotten", "imported": "greylist-imported"}
 
@@ -71,15 +84,13 @@ class SettingsTrail(AuditTrail):
             yield Audited(time, "greylist", revision, "configure", ", ".join(settings), author, node, reason)
 
     def steps_after(self, host: Host, number: int) -> Iterator[TrailStep]:
-        def read(tables: ReadTables, now: int) -> list[list[Value]]:
-            unread = read_settings(tables).revision - number
-            return read_settings_history(tables, min(max(unread, 1), limits.HISTORY_REVISIONS))
-
-        for revision, settings, author, reason, time, node in reversed(host.query(NAME, read)):
-            if revision > number:
-                shown = [_shown(name, value) for name, value in settings.items()]
-                fields = {"revision": revision, "settings": shown, **author_fields(author, reason, node, time)}
-                yield TrailStep(revision, "greylist-configured", fields)
+        changes = host.query(NAME, lambda tables, _: read_settings_changes(tables, number, PAGE_CHANGES))
+        if changes and changes[0][0] > number + 1:
+            yield missed("greylist-missed", number, changes[0][0], part="settings")
+        for revision, settings, author, reason, time, node in changes:
+            shown = [_shown(name, value) for name, value in settings.items()]
+            fields = {"revision": revision, "settings": shown, **author_fields(author, reason, node, time)}
+            yield TrailStep(revision, "greylist-configured", fields)
 
 
 def _shown(setting: str, value: object) -> str:
@@ -107,7 +118,10 @@ class ListsTrail(AuditTrail):
             yield Audited(each.time, "lists", each.revision, each.what, subject, each.author, each.node, each.reason)
 
     def steps_after(self, host: Host, number: int) -> Iterator[TrailStep]:
-        for each in host.query(lists.NAME, lambda tables, _: lists.read_changes(tables, number, PAGE_CHANGES)):
+        changes = host.query(lists.NAME, lambda tables, _: lists.read_changes(tables, number, PAGE_CHANGES))
+        if changes and changes[0].revision > number + 1:
+            yield missed("greylist-missed", number, changes[0].revision, part="lists")
+        for each in changes:
             fields = {
                 "revision": each.revision,
                 "what": each.what,
@@ -140,6 +154,9 @@ class RecordsTrail(AuditTrail):
             yield Audited(act.time, "records", act.number, act.what, act.detail, act.author, act.node, act.reason)
 
     def steps_after(self, host: Host, number: int) -> Iterator[TrailStep]:
-        for act in host.query(NAME, lambda tables, _: read_acts(tables, number, PAGE_CHANGES)):
+        acts = host.query(NAME, lambda tables, _: read_acts(tables, number, PAGE_CHANGES))
+        if acts and acts[0].number > number + 1:
+            yield missed("greylist-missed", number, acts[0].number, part="records")
+        for act in acts:
             fields = {"what": act.detail, **author_fields(act.author, act.reason, act.node, act.time)}
             yield TrailStep(act.number, _RECORDS_EVENTS[act.what], fields)

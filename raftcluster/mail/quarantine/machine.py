@@ -383,7 +383,7 @@ class QuarantineMachine(GatedMachine):
             case ["export", ident, author, node]:
                 _check_origin(author=author, node=node)
                 read_message(tables, time, ident)
-                trail.record(tables, ("exported", ident, 0, b"", author, node, time, 0, ""))
+                _record_act(tables, ("exported", ident, 0, b"", author, node, time, 0, ""))
                 return None
             case ["finish", ident, number, token, bool(delivered), detail, author, node]:
                 check_text("detail", detail, limits.QUARANTINE_REASON_BYTES)
@@ -781,7 +781,7 @@ def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit:
     for ident in idents:
         _remove(tables, ident)
     if idents:
-        trail.record(tables, ("evicted", max(idents), 0, b"", "", node, time, len(idents), limit))
+        _record_act(tables, ("evicted", max(idents), 0, b"", "", node, time, len(idents), limit))
 
 
 def _evict_for_host(tables: Tables, time: int, idents: Sequence[Value], node: str) -> list[Value]:
@@ -803,10 +803,10 @@ def _discard_many(tables: Tables, idents: Sequence[Value], origin: _Origin) -> l
     for ident in free:
         if len(free) <= SINGLE_ACTS:
             delivered = read_message(tables, time, ident).delivered
-            trail.record(tables, ("discarded", ident, 0, b"", author, node, time, delivered, reason))
+            _record_act(tables, ("discarded", ident, 0, b"", author, node, time, delivered, reason))
         _remove(tables, ident)
     if len(free) > SINGLE_ACTS:
-        trail.record(tables, ("discarded-many", max(free), 0, b"", author, node, time, len(free), reason))
+        _record_act(tables, ("discarded-many", max(free), 0, b"", author, node, time, len(free), reason))
     return [len(free), claimed]
 
 
@@ -834,7 +834,7 @@ def _configure(tables: Tables, changes: Value, origin: _Origin) -> None:
     if read_settings(tables).retention != before.retention:
         tables.put(STATE, RETENTION, b"")
     author, node, time, reason = origin
-    trail.record(tables, ("settings", b"", 0, describe_changes(changes).encode(), author, node, time, 0, reason))
+    _record_act(tables, ("settings", b"", 0, describe_changes(changes).encode(), author, node, time, 0, reason))
 
 
 def _apply_retention(tables: Tables, time: int, after: bytes) -> None:
@@ -918,7 +918,7 @@ def _discard(tables: Tables, time: int, ident: Value, author: str, node: str) ->
                 f"recipient {release.number} is claimed by {release.node}", subject=ident.hex(), remedy="wait a while"
             )
     _remove(tables, ident)
-    trail.record(tables, ("discarded", ident, 0, b"", author, node, time, message.delivered, ""))
+    _record_act(tables, ("discarded", ident, 0, b"", author, node, time, message.delivered, ""))
     return True
 
 
@@ -960,8 +960,13 @@ def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origi
     tables.put(RELEASES, ident + _RECIPIENT.pack(number), codec.pack(list(release[1:])))
     author, node, time, detail = origin
     address = message.envelope.recipients[number - 1].address
-    trail.record(tables, (act, ident, number, address, author, node, time, release.deliveries, detail))
+    _record_act(tables, (act, ident, number, address, author, node, time, release.deliveries, detail))
 
 
 def _put_state(tables: Tables, message: HeldMessage) -> None:
     tables.put(STATES, message.content.id, codec.pack(list(message[2:])))
+
+
+def _record_act(tables: Tables, fields: Sequence[Value]) -> None:
+    """Append a `QuarantineAct`, without its number, to the audit trail."""
+    trail.record(tables, fields, time_field=6)

@@ -77,7 +77,7 @@ def delivery_batches(tables: ReadTables, time: int) -> Iterator[Value]:
     """Yield the audit entries for the deliveries of messages whose records are gone, and so not in `record_batches`."""
     acts = [
         list(act)
-        for act in read_acts(tables, 0, limits.HISTORY_REVISIONS)
+        for act in read_acts(tables, 0, limits.HISTORY_BURST)
         if act.what == "delivered" and _find(act.message, tables, time) is None
     ]
     for start in range(0, len(acts), _BATCH_ACTS):

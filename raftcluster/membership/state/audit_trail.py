@@ -7,7 +7,7 @@ The state machine stores the trail along with the changes. A decision is propose
 The inner command is applied as usual, and also leaves an audit entry. The routine steps of a generation are not
 wrapped in this way and leave no entry.
 
-    audit    number (8 bytes, big-endian) -> `MembershipChange`; only the newest `MAX_ENTRIES` are kept
+    audit    number (8 bytes, big-endian) -> `MembershipChange`; `history_limits` says which are kept
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from raftcluster.codec import Value
+from raftcluster.internal.machines.history_limits import trim_trail
 from raftcluster.machine import ReadTables
 from raftcluster.membership.state.records import Member, TableRow, rejected
 from raftcluster.membership.state.tables import MEMBERS, ClusterTables, WritableClusterTables
@@ -25,8 +26,6 @@ AUDIT: Final = "audit"
 ATTRIBUTED: Final = "attributed"
 COUNT: Final = b"audited"
 """Key in the `facts` table that stores the number of the newest entry."""
-MAX_ENTRIES: Final = 1_000
-"""Number of entries kept, enough for years in a mail cluster. Older ones remain in the nodes' event logs."""
 NOTE_BYTES: Final = 1_024
 """Maximum size in bytes of an entry's author, origin or reason. The limit applies to each separately."""
 ITSELF: Final = "raftcluster"
@@ -104,8 +103,7 @@ def keep(
     number = read_count(tables) + 1
     tables.put_number(COUNT.decode(), number)
     tables.put(AUDIT, _key(number), MembershipChange(number, time, action, subject, *note).pack())
-    if number > MAX_ENTRIES:
-        tables.delete(AUDIT, _key(number - MAX_ENTRIES))
+    trim_trail(tables, AUDIT, number, time, lambda row: MembershipChange.unpack(row).time)
 
 
 def read_changes(tables: ReadTables, after: int, limit: int) -> list[MembershipChange]:

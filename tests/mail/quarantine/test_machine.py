@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule, run_state_machine_as_test
 
 from raftcluster.errors import Rejected
-from raftcluster.internal import limits
 from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import Inspectable, StateMachine
 from raftcluster.mail.quarantine import limits as quarantine_limits
@@ -28,6 +27,7 @@ from raftcluster.mail.quarantine.machine import (
     read_usage,
 )
 from raftcluster.mail.trail import ACTS
+from tests.support.histories import shorten_histories
 from tests.support.local_host import MachineHost
 
 KEY = b"k" * 32
@@ -254,7 +254,7 @@ def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: QuarantineH
 
 
 def test_audit_history_is_bounded(cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
+    shorten_histories(monkeypatch, 4)
     ident = cluster.capture(1)
     first = cluster.claim(ident)
     cluster.now += 10_000

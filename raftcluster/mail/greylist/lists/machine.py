@@ -4,7 +4,7 @@ Tables
     entries   "LIST/KIND/PATTERN" -> [effect, comment, author, node, time added, expiry time or None]
               LIST is `opt` or `rule`.
     changes   revision (8 bytes) -> `ListChange` without its revision
-              Only the newest `limits.HISTORY_REVISIONS` changes are kept.
+              `history_limits` says which changes are kept.
     state     "revision" -> the number of changes
               "entries" -> the number of rows in `entries`, including expired ones
     The tables for imported files are described in `file_tables`.
@@ -28,6 +28,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import FeatureGate, GatedMachine
+from raftcluster.internal.machines.history_limits import trim_trail
 from raftcluster.internal.machines.machine_parts import NUMBER, STATE, check_counter, put_number, read_number
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.lists import file_tables
@@ -240,8 +241,7 @@ def _count_change(tables: Tables, held: int) -> int:
 
 def _put_change(tables: Tables, revision: int, row: list[Value]) -> None:
     tables.put(CHANGES, NUMBER.pack(revision), codec.pack(row))
-    if revision > limits.HISTORY_REVISIONS:
-        tables.delete(CHANGES, NUMBER.pack(revision - limits.HISTORY_REVISIONS))
+    trim_trail(tables, CHANGES, revision, row[-1], lambda stored: codec.unpack(stored)[-1])
 
 
 def _check_change(change: Value) -> None:

@@ -40,6 +40,7 @@ from tests.mail.greylist.machine.greylist_host import (
     decode_result,
     key,
 )
+from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalTables
 
 OTHER = node_label("node-0")
@@ -188,7 +189,7 @@ def test_settings_change_with_a_wrong_expected_revision_is_rejected(cluster: Gre
 
 
 def test_settings_history_is_bounded(cluster: GreylistHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HISTORY_REVISIONS", 5)
+    shorten_histories(monkeypatch, 5)
     for number in range(12):
         cluster.propose("greylist", change({"delay": 100 + number}))
     assert [row[0] for row in read_settings_history(cluster.rows, 100)] == [12, 11, 10, 9, 8]
