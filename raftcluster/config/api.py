@@ -35,7 +35,7 @@ from raftcluster.config.machine import (
     read_schemas,
 )
 from raftcluster.config.prefix_copy import CopyPosition, Update, read_update
-from raftcluster.config.reconciler import Apply, ConfigCallback, ConfigReconciler, report
+from raftcluster.config.reconciler import REPORT_SECONDS, Apply, ConfigCallback, ConfigReconciler, report
 from raftcluster.config.registration import register_schema, unregister_schema, version_of
 from raftcluster.config.rules import (
     KINDS,
@@ -137,7 +137,11 @@ class Config:
         )
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
         self._reconciler = ConfigReconciler(
-            host.name, lambda prefix, copy: self._read_update(prefix, copy.position), partial(report, host), confirm
+            host.name,
+            lambda prefix, copy: self._read_update(prefix, copy.position),
+            partial(report, host),
+            confirm,
+            REPORT_SECONDS,
         )
         self._worker_problems = WorkerProblems(self._on_worker_progress)  # Fed by the `config.problem` call.
         self._is_repetition = partial(is_repetition, host)  # Also used by the shared files and the sockets.

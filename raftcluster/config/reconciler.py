@@ -40,6 +40,8 @@ Apply = Callable[[Mapping[str, Value], int], None]
 """A callback that receives the values by key, and the revision."""
 RETRY_SECONDS: Final = 0.5
 RETRY_MOST_SECONDS: Final = 60.0
+REPORT_SECONDS: Final = 0.5
+"""Minimum interval between a node's reports while only other keys change. Each report is an entry in the log."""
 PROBLEM_LENGTH: Final = 500
 WATCHDOG_SECONDS: Final = 5.0
 """Interval at which the watchdog checks for a hung callback, and repeats its report."""
@@ -156,9 +158,18 @@ class ConfigReconciler(Background):
     """
 
     def __init__(
-        self, name: str, read: ReadUpdate, report: Callable[[int, str], None], confirm: Callable[[], object]
+        self,
+        name: str,
+        read: ReadUpdate,
+        report: Callable[[int, str], None],
+        confirm: Callable[[], object],
+        report_seconds: float = 0.0,
     ) -> None:
-        """Create the reconciler. `confirm` makes a linearizable read, to check that there is a quorum."""
+        """Create the reconciler. `confirm` makes a linearizable read, to check that there is a quorum.
+
+        After a report, the next one may wait for `report_seconds`, unless a callback has got new values or the problem
+        has changed.
+        """
         super().__init__(f"config-{name}")
         self._read = read
         self._report = report
@@ -175,6 +186,9 @@ class ConfigReconciler(Background):
         self._reported: tuple[int, str] | None = None
         # Whether the last attempt to report failed. It may still have taken effect.
         self._is_report_in_doubt = False
+        self._report_seconds = report_seconds
+        self._reported_at = -math.inf
+        self._is_report_postponed = False
         self._is_confirmed = False
         # Whether the node has answered a read of the values yet.
         self._has_read = False
@@ -287,6 +301,16 @@ class ConfigReconciler(Background):
                 self._report(*progress)
                 self._is_report_in_doubt = False
                 self._reported = progress
+                self._reported_at = time.monotonic()
+
+    def _can_report_wait(self) -> bool:
+        """Return whether a recent report lacks nothing but a newer revision."""
+        revision, problem = self._progress()
+        if self._reported is None or self._is_report_in_doubt:
+            return False
+        reported_revision, reported_problem = self._reported
+        is_recent = time.monotonic() < self._reported_at + self._report_seconds
+        return is_recent and revision > reported_revision and problem == reported_problem
 
     def _step(self) -> float:
         if not self._has_waited_for_quorum:
@@ -297,6 +321,8 @@ class ConfigReconciler(Background):
         if self._targets and not self._has_read:  # Not a failure: still waiting for the node's first data.
             self._failures = min(self._failures, 1)
         pauses = [each.due - time.monotonic() for each in list(self._targets)]
+        if self._is_report_postponed:
+            pauses.append(self._report_seconds)
         if self._failures:
             pauses.append(min(RETRY_MOST_SECONDS, RETRY_SECONDS * 2 ** min(self._failures, 16)))
         return max(min(pauses, default=math.inf), RETRY_SECONDS)
@@ -322,17 +348,21 @@ class ConfigReconciler(Background):
         """Run the callbacks that need it and report progress. Return True if everything is applied and reported."""
         with self._lock:
             targets = list(self._targets)
+        self._is_report_postponed = False
         try:
             ready = [each for each in targets if not each.needs_quorum or self._is_confirmed or self._has_quorum()]
+            has_changed = False
             for each in ready:
-                each.refresh(self._read)
+                has_changed |= each.refresh(self._read)
                 self._run_callback(each)
                 self._has_read = True
             if ready != targets or self._closed.is_set():
                 return False
             if any(each not in targets for each in list(self._targets)):
                 return False  # A callback was just added, and the next step follows at once.
-            self._publish()
+            self._is_report_postponed = not has_changed and self._can_report_wait()
+            if not self._is_report_postponed:
+                self._publish()
         except (Unavailable, OutcomeUnknown) as error:
             log.debug("the progress of the configuration will be reported later: %s", error)
             return False

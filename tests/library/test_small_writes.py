@@ -15,7 +15,7 @@ from raftcluster.config.rules import InvalidValue
 from raftcluster.internal.waiting import call_threads, steps
 from raftcluster.server.call_server import CallServer
 from raftcluster.testing import Cluster
-from tests.support.helpers import eventually
+from tests.support.helpers import NEVER_SECONDS, eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -124,3 +124,30 @@ def test_blocking_call_in_an_event_loop_stays_on_its_thread(cluster):
         return thread_of_slow_branch(), cluster[0].config.set("a/b", 1)
 
     assert asyncio.run(write()) == (threading.get_ident(), cluster[0].config.revision())
+
+
+def test_changes_of_other_keys_share_one_report(monkeypatch):
+    monkeypatch.setattr("raftcluster.config.api.REPORT_SECONDS", NEVER_SECONDS)
+    with Cluster(1, replay=False) as cluster:
+        config = cluster[0].config
+        reconciler = config._reconciler
+
+        def reported():
+            return [each.revision for each in config.reports()]
+
+        config.apply("watched/", lambda values, revision: None)
+        first = config.set("watched/a", 1)
+        eventually(lambda: reported() == [first])
+        last = [config.set("other/a", number) for number in range(5)][-1]
+        eventually(lambda: reconciler._progress()[0] == last and reconciler._is_report_postponed)
+        assert reported() == [first]
+
+        watched = config.set("watched/a", 2)
+        eventually(lambda: reported() == [watched])
+
+
+def test_postponed_report_needs_no_further_change(cluster):
+    config = cluster[0].config
+    with config.apply("watched/", lambda values, revision: None):
+        last = [config.set("other/a", number) for number in range(5)][-1]
+        eventually(lambda: [each.revision for each in config.reports()] == [last])
