@@ -321,6 +321,12 @@ def size_of(row: bytes) -> int:
     return len(row) + (content[1] if kind == BLOB else 0)
 
 
+def read_sizes(tables: ReadTables, keys: Iterable[str]) -> list[int]:
+    """Return the packed size of the value of each of these keys that is set, without loading any large value."""
+    versions = (codec.unpack(row) for key in keys if (row := tables.get(VALUES, key.encode())) is not None)
+    return [content[1] if kind == BLOB else len(codec.pack(content)) for _, kind, content, *_ in versions]
+
+
 def read_values(tables: ReadTables, prefix: str) -> Iterator[tuple[str, bytes]]:
     """Yield all rows of `values` whose keys begin with `prefix`, in order."""
     start = prefix.encode()

@@ -17,7 +17,7 @@ from raftcluster import codec
 from raftcluster.config.api import Config
 from raftcluster.config.history import list_changes, reversal
 from raftcluster.config.machine import NAME as CONFIG
-from raftcluster.config.machine import ConfigVersion
+from raftcluster.config.machine import ConfigVersion, read_sizes
 from raftcluster.config.rules import NODES, RevisionMismatch, override, shared_key
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
@@ -340,16 +340,15 @@ class SharedFiles:
 
     def stored(self) -> list[FileRow]:
         """Return the current version of each file: first those of the cluster, and then those of single hosts."""
-        return [_row(each) for each in self._entries()]
+        return [_row(entry) for key in self._keys() if (entry := self._config.entry(key))]
 
     def _prefixes(self, name: str) -> list[str]:
         """Return the key prefixes for one file, or for all files: the cluster's prefix and each member's."""
         prefix = to_key(name) if name else PREFIX
         return [prefix, *(override(each["name"], prefix) for each in self._overview()["members"])]
 
-    def _entries(self) -> list[ConfigVersion]:
-        keys = [*self._config.keys(PREFIX), *self._config.keys(f"{NODES}/")]
-        return [entry for key in keys if is_file_key(key) and (entry := self._config.entry(key))]
+    def _keys(self) -> list[str]:
+        return list(filter(is_file_key, [*self._config.keys(PREFIX), *self._config.keys(f"{NODES}/")]))
 
     def _read_postfix(self) -> tuple[Configuration | None, list[Use]]:
         """Return the configuration of this host's Postfix, and the places where it refers to the shared files.
@@ -374,8 +373,9 @@ class SharedFiles:
 
     def _check_room(self, key: str, size: int) -> None:
         # Keys with invalid names are never written, so they do not count toward the limits.
-        files = [each for each in self._entries() if is_name(shared_key(each.key).removeprefix(PREFIX))]
-        others = [len(codec.pack(each.value)) for each in files if each.key != key]
+        keys = [each for each in self._keys() if each != key and is_name(shared_key(each).removeprefix(PREFIX))]
+        keys = keys[: limits.FILES]
+        others = self._config._host.query(CONFIG, lambda tables, _: read_sizes(tables, keys))  # noqa: SLF001
         if len(others) >= limits.FILES or sum(others) + size > FILES_BYTES:
             fault = f"there is room for {limits.FILES} files with {FILES_BYTES // core_limits.MIB} MiB, compressed"
             raise Rejected(fault, subject=key, remedy="remove some: see `raftcluster files list`")

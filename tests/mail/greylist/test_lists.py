@@ -324,6 +324,16 @@ def test_entry_limit_does_not_count_expired_entries(
         greylist.lists.add("allow", "client", "198.51.100.99")
 
 
+def test_nearly_full_lists_are_not_searched_for_expired_entries_while_there_is_room(
+    host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machine_of_lists, "ENTRIES_MAX", 2)
+    greylist.lists.add("allow", "client", "192.0.2.1", lifetime=60)
+    host.now += 60_000
+    greylist.lists.add("allow", "client", "192.0.2.2")
+    assert [each["expired"] for each in greylist.lists.show()["entries"]] == [True, False]
+
+
 @pytest.mark.parametrize(
     "command",
     [

@@ -15,18 +15,20 @@ Commands, each applied atomically
     ["upload", version, number, part]                                                                       -> None
     ["import", name, previous version, version, [[what, entries, number], ...], author, node, reason]       -> revision
 
-Patterns arrive in normal form. Expired entries are ignored, and are deleted only when entries are added to nearly full
-lists, so that unchanged lists add no work to a log entry.
+Patterns arrive in normal form. Expired entries are ignored, and are deleted only when new entries need their room,
+so that unchanged lists add no work to a log entry.
 """
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.machines.confinement import has_safe_defaults
 from raftcluster.internal.machines.feature_gate import FeatureGate, GatedMachine
 from raftcluster.internal.machines.history_limits import trim_trail
 from raftcluster.internal.machines.machine_parts import NUMBER, STATE, check_counter, put_number, read_number
@@ -170,7 +172,7 @@ def has_entry(tables: ReadTables, which: str, kind: str, pattern: str) -> bool:
 def _add(
     tables: Tables, time: int, items: list[Value], author: str, node: str, replace: bool, gate: FeatureGate
 ) -> int:
-    held = read_number(tables, _HELD) - _delete_expired(tables, time)
+    held = read_number(tables, _HELD) - _delete_expired(tables, time, len(items))
     for item in items:
         match item:
             case [effect, kind, pattern, comment, lifetime]:
@@ -222,9 +224,10 @@ def _remove(tables: Tables, time: int, items: list[Value]) -> tuple[int, list[li
     return _count_change(tables, held), removed
 
 
-def _delete_expired(tables: Tables, time: int) -> int:
-    """Delete expired entries if the lists are nearly full, and return how many were deleted."""
-    if read_number(tables, _HELD) + COMMAND_ENTRIES <= ENTRIES_MAX:
+def _delete_expired(tables: Tables, time: int, added: int) -> int:
+    """Delete expired entries if there may be no room for `added` more, and return how many were deleted."""
+    room = added if has_safe_defaults() else COMMAND_ENTRIES
+    if read_number(tables, _HELD) + room <= ENTRIES_MAX:
         return 0
     expired = [key for key, row in tables.scan(ENTRIES, limit=ENTRIES_MAX) if not _entry(key, row).alive(time)]
     for key in expired:
@@ -268,6 +271,7 @@ def _key(which: str, kind: str, pattern: str) -> bytes:
     return f"{which}/{kind}/{pattern}".encode("utf-8", "replace")
 
 
+@lru_cache(ENTRIES_MAX + COMMAND_ENTRIES)  # After each change, the tick thread reads all entries again.
 def _entry(key: bytes, row: bytes) -> ListEntry:
     _, kind, pattern = key.decode().split("/", 2)
     effect, comment, author, node, added, expires = codec.unpack(row)
