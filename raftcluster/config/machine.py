@@ -599,8 +599,8 @@ def _trim(tables: Tables, name: bytes, kept: KeyHistory, time: int) -> None:
     while changes - forgotten > 1 and (changes - forgotten > core_limits.HISTORY_REVISIONS or size > HISTORY_BYTES):
         ((oldest, row),) = tables.scan(HISTORY, name + b"\0", name + b"\1", limit=1)
         _, kind, content, *_, changed_at, _ = codec.unpack(row)
-        has_dropped_enough = forgotten - kept.forgotten >= DROPS_PER_CHANGE and has_safe_defaults()
-        if size <= HISTORY_BYTES and (has_dropped_enough or not is_outdated(changes - forgotten, time - changed_at)):
+        is_due = is_outdated(changes - forgotten, time - changed_at) and forgotten - kept.forgotten < DROPS_PER_CHANGE
+        if has_safe_defaults() and size <= HISTORY_BYTES and not is_due:
             return
         tables.delete(HISTORY, oldest)
         if kind == BLOB:

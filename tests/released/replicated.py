@@ -64,7 +64,7 @@ LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATE
 """Collections that grow with the names."""
 ON_STREAMS: dict[str, str] = {}
 """Additions to streams that need no feature -> what a released node does with each."""
-RENAMED: dict[str, str] = {}
+RENAMED = {"membership.state.audit_trail.MAX_ENTRIES": "HISTORY_REVISIONS"}
 """A constant as a release has recorded it -> its present name, without module and leading underscore."""
 NEVER_STORED = {
     "greylist.machine.batch._TABLES",

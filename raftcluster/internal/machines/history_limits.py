@@ -21,10 +21,13 @@ DROPS_PER_CHANGE: Final = 8
 
 
 def is_outdated(length: int, age: int) -> bool:
-    """Return whether a history of `length` entries drops its oldest, which is `age` milliseconds old."""
+    """Return whether a history of `length` entries drops its oldest, which is `age` milliseconds old.
+
+    This is the rule under safe defaults. Without them, the age does not matter.
+    """
     if length <= limits.HISTORY_REVISIONS:
         return False
-    return age >= 1000 * limits.HISTORY_SECONDS or length > limits.HISTORY_BURST or not has_safe_defaults()
+    return age >= 1000 * limits.HISTORY_SECONDS or length > limits.HISTORY_BURST
 
 
 def trim_trail(tables: Tables, table: str, newest: int, time: int, time_of: Callable[[bytes], int]) -> None:
