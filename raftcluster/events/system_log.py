@@ -189,7 +189,7 @@ def syslog_line(event: Event, pid: int, facility: int = FACILITY, suffix: str = 
 def syslog_time(seconds: float) -> str:
     """Format a time as syslog(3) does."""
     at = time.localtime(seconds)  # RFC 3164: local time, with English months whatever the process's locale
-    return f"{_MONTHS[at.tm_mon - 1]} {at.tm_mday:2d} {at.tm_hour:02d}:{at.tm_min:02d}:{at.tm_sec:02d}"
+    return _MONTHS[at.tm_mon - 1] + time.strftime(" %e %H:%M:%S", at)
 
 
 def _syslog_value(value: Field) -> str:

@@ -113,6 +113,13 @@ class Sessions:
         sessions = _unpack(self._packed)
         return earlier + len(_walks(sessions, _clock_offsets(sessions)))
 
+    def seconds(self) -> int:
+        """Return the seconds from the first attempt to the last."""
+        if len(self._packed) == _PACKED.size and not self._older:  # Fast path for most waiting mail.
+            return 0
+        summary = self.summary()
+        return round(summary.last - summary.began)
+
     def summary(self) -> AttemptSummary:
         return _summary_of(self._packed, self._older)
 
@@ -143,8 +150,6 @@ def _unpack(packed: bytes) -> list[_Session]:
 @lru_cache(maxsize=1)  # The report asks for several figures of the same mail in a row.
 def _summary_of(packed: bytes, older: AttemptSummary | None) -> AttemptSummary:
     sessions = _unpack(packed)
-    if len(sessions) == 1 and not older and sessions[0].answer == _NEW:  # Fast path for most waiting mail.
-        return AttemptSummary(1, "retry", sessions[0].time, sessions[0].time)
     return _summarize(older or AttemptSummary(), _walks(sessions, _clock_offsets(sessions)))
 
 

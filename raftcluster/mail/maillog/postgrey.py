@@ -43,16 +43,16 @@ def postgrey_text(entry: MailLogEntry) -> str:
         reason = "training"
     else:
         reason = _REASONS.get(entry.reason) or _word(entry.reason)
-    fields = {
-        "action": "greylist" if is_deferred else "pass",
-        "reason": reason,
-        "delay": entry.delayed_seconds,
-        "client_name": _word(entry.client_name or "unknown"),
-        "client_address": _word(entry.client),
-        "sender": _word(entry.sender),
-        "recipient": _word(entry.recipient),
-    }
-    return ", ".join(f"{name}={value}" for name, value in fields.items() if value)
+    fields = (
+        (", reason=", reason),
+        (", delay=", entry.delayed_seconds),
+        (", client_name=", _word(entry.client_name or "unknown")),
+        (", client_address=", _word(entry.client)),
+        (", sender=", _word(entry.sender)),
+        (", recipient=", _word(entry.recipient)),
+    )
+    action = "action=greylist" if is_deferred else "action=pass"
+    return action + "".join([f"{name}{value}" for name, value in fields if value])
 
 
 def reject_line(node: str, entry: MailLogEntry) -> str:
@@ -70,4 +70,5 @@ def _head(node: str, entry: MailLogEntry, program: str) -> str:
 
 
 def _word(text: str) -> str:
-    return "".join(char if char.isprintable() and char not in " <>" else "?" for char in text[:_WORD_CHARACTERS])
+    word = text[:_WORD_CHARACTERS].replace(" ", "?").replace("<", "?").replace(">", "?")
+    return word if word.isprintable() else "".join(char if char.isprintable() else "?" for char in word)

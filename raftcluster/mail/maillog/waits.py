@@ -92,8 +92,7 @@ class MailWait:
     @property
     def seconds(self) -> int:
         """Seconds from the first attempt to the last."""
-        summary = self.sessions.summary()
-        return round(summary.last - summary.began)
+        return self.sessions.seconds()
 
     def add(self, node: str, entry: MailLogEntry, pool: str, origins: list[str]) -> None:
         """Add a log entry. `origins` holds the client's pool, if it has one, followed by its network."""
@@ -145,7 +144,7 @@ class OpenWaits:
         envelope = hash(envelope_of(entry))
         if entry.action not in DEFERRALS and envelope not in self._by_envelope:
             return None
-        pool = pool_of(entry.client_name, entry.client)
+        pool = pool_of(entry.client_name, entry.client) if entry.client_name else ""
         origins = [pool, _network(entry.client)] if pool else [_network(entry.client)]
         if passed := self._find_passed(envelope, node, entry, origins):
             passed.add(node, entry, pool, origins)

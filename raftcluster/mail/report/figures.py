@@ -190,9 +190,9 @@ class _Figures:
 
     def _rank(self, ranking: list[tuple[int, MailWait]], wait: MailWait) -> None:
         """Insert a mail into a ranking by longest wait, preferring mail servers on ties, and trim it to the limit."""
-        seconds = wait.seconds
-        if len(ranking) < self._limit or seconds >= ranking[-1][0]:
-            insort(ranking, (seconds, wait), key=lambda each: (-each[0], not each[1].pool))
+        ranked = (wait.seconds, wait)
+        if len(ranking) < self._limit or _place(ranked) < _place(ranking[-1]):
+            insort(ranking, ranked, key=_place)
             del ranking[self._limit :]
 
     def _count(self, node: str, began: float, outcome: Outcome) -> _Tally | None:
@@ -254,6 +254,11 @@ class _Figures:
             {"origin": wait.origins[0], "mails": mails, "attempts": attempts, **_mail(wait)}
             for mails, attempts, wait in heapq.nlargest(self._limit, found, key=lambda each: (*each[:2], each[2].last))
         ]
+
+
+def _place(ranked: tuple[int, MailWait]) -> tuple[int, bool]:
+    seconds, wait = ranked
+    return -seconds, not wait.pool
 
 
 def _mail(wait: MailWait) -> FirstAttempt:

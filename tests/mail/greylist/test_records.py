@@ -6,6 +6,7 @@ import csv
 import itertools
 import json
 import re
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -842,3 +843,21 @@ def test_export_serializer_produces_the_same_output_as_json_dumps(address, is_pr
     triplet = b"" if is_private else Triplet(b"192.0.2.0/24", address, address[::-1]).pack()
     row = Record(1, 2, 3, passed, counters, triplet).pack()
     assert record_file._json_line(b"key", row) == json.dumps(record_file.shown(b"key", row)) + "\n"
+
+
+@pytest.mark.slow
+def test_client_filter_finds_exactly_the_overlapping_networks(host: LocalHost, greylist: Greylist) -> None:
+    widths = {4: (8, 15, 16, 24, 32), 6: (8, 15, 16, 64)}
+    addresses = map(
+        ip_address, ("91.1.2.3", "91.11.2.3", "191.1.2.3", "91.0.0.1", "2a0:1::1", "2a00::1", "::5:0:0:0:1")
+    )
+    networks = {ip_network((each, width), strict=False) for each in addresses for width in widths[each.version]}
+    counters = ((node_label("mx1"), 1, 0),)
+    packed = [Triplet(str(each).encode(), b"a@example.net", b"b@example.org").pack() for each in networks]
+    rows = [
+        [key_of(each), 0, Record(host.now, host.now, host.now + 9_000, False, counters, each).pack()] for each in packed
+    ]
+    records_api.RecordRows(host).put(rows)
+    for wanted in networks:
+        found = {each["network"] for each in list_records(greylist, client=str(wanted))}
+        assert found == {str(each) for each in networks if each.version == wanted.version and each.overlaps(wanted)}

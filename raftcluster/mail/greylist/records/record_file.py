@@ -384,10 +384,16 @@ def _line(form: Format, names: Sequence[str], values: Sequence[Any], tag: str = 
         ("no", "yes")[each] if type(each) is bool else json.dumps(each) if type(each) is list else each
         for each in values
     ]
-    cells = [_FORMULA.sub("'", each) if type(each) is str else each for each in cells]
+    cells = [_guarded(each) if type(each) is str else each for each in cells]
     out = StringIO()
     csv.writer(out, lineterminator="\n").writerow([tag, *cells] if tag else cells)
     return out.getvalue()
+
+
+def _guarded(cell: str) -> str:
+    """Put an apostrophe before each formula in the cell."""
+    is_harmless = cell[:1].isalnum() and ";" not in cell  # This is much faster than the regular expression.
+    return cell if is_harmless else _FORMULA.sub("'", cell)
 
 
 def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> list[Any]:
