@@ -31,6 +31,7 @@ from raftcluster.cli.common import (
     progress,
     reason_option,
     terminal_progress,
+    working,
 )
 from raftcluster.internal import limits
 
@@ -93,8 +94,9 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     if output.is_json() or sys.stdout.isatty():
         raise click.UsageError("a backup cannot be written to a terminal, or to standard output with --json")
     try:
-        for piece in control().stream("backup", local=local, with_mail=with_mail):
-            output.raw(piece)
+        with working("writing the backup"):
+            for piece in control().stream("backup", local=local, with_mail=with_mail):
+                output.raw(piece)
     except raftcluster.OutcomeUnknown as error:
         raise raftcluster.Unavailable(
             "the node disconnected, so the backup is truncated", remedy="try again"
@@ -150,7 +152,7 @@ def verify(file: Path) -> None:
 
     The exit code is 19 if the file lacks some held messages, unless it was written with --without-mail.
     """
-    with _backup_path(file) as stored:
+    with _backup_path(file) as stored, working("verifying the backup"):
         summary = raftcluster.backup.verify(stored)
     found = {**asdict(summary), "path": str(file)}
     output.result(found, _show_summary)

@@ -22,6 +22,7 @@ from raftcluster.cli.common import (
     progress,
     reason_option,
     until_interrupted,
+    working,
 )
 from raftcluster.config import limits as config_limits
 from raftcluster.errors import FrameError, RaftclusterError
@@ -314,7 +315,8 @@ def verify(offline: bool) -> None:
     nodes at the same revision. If you store that digest elsewhere, you can prove later that nothing before it was
     altered. If the chain is broken, the first bad revision is printed, and the exit code is 14.
     """
-    found = plain(raftcluster.verify_config(data_directory()) if offline else control().config.verify())
+    with working("verifying the history"):
+        found = plain(raftcluster.verify_config(data_directory()) if offline else control().config.verify())
     if found["bad"] is not None:
         raise raftcluster.Damaged(f"revision {found['bad']}: {found['reason']}", subject="config")
     output.result(found, f"revisions {found['first']} to {found['last']} are intact\ndigest {found['digest']}")

@@ -23,6 +23,7 @@ from raftcluster.cli.common import (
     progress,
     reason_option,
     until_interrupted,
+    working,
 )
 from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 from raftcluster.errors import RaftclusterError, Rejected
@@ -198,7 +199,8 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
 
     def load(path: Path) -> None:
         try:
-            report = control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
+            with working(f"importing {path}"):
+                report = control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
         except raftcluster.Incomplete as error:  # The other files are still imported.
             report = error.result
             incomplete.add(path)

@@ -10,7 +10,7 @@ import click
 import raftcluster
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, author, control, progress, reason_option, terminal_progress
+from raftcluster.cli.common import Command, author, control, progress, reason_option, working
 
 _SKIPPED_SHOWN = 20
 _COUNTS = {
@@ -57,15 +57,16 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     restriction = status.get("postfix_line")
     show = partial(_show, has_policy_server=bool(restriction))
     try:
-        found = raftcluster.move_in(
-            client.greylist,
-            predecessor,
-            *sources,
-            restriction=restriction,
-            author=author(),
-            progress=terminal_progress(),
-            **options,
-        )
+        with working(f"reading the data of {predecessor}") as report:
+            found = raftcluster.move_in(
+                client.greylist,
+                predecessor,
+                *sources,
+                restriction=restriction,
+                author=author(),
+                progress=report,
+                **options,
+            )
     except raftcluster.Incomplete as error:
         output.result(error.result, show)
         click.get_current_context().exit(error.exit_code)

@@ -5,20 +5,16 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Since, control, data_directory, progress, terminal_progress
+from raftcluster.cli.common import Command, Since, control, data_directory, progress
+from raftcluster.cli.records import with_progress
 from raftcluster.internal.system.directory_owner import as_reader
-
-if TYPE_CHECKING:
-    from raftcluster.types import Batch
 
 PERIOD_SECONDS = 7 * 86_400
 
@@ -55,7 +51,7 @@ def report(
     logs = partial(raftcluster.read_logs, data_directory()) if local else control().logs
     with as_reader("maillog/*") if local else nullcontext():
         found = raftcluster.greylist_report(
-            lambda start: _with_progress(logs(start)), since=since, until=until, limit=limit
+            lambda start: with_progress(logs(start)), since=since, until=until, limit=limit
         )
     if html is None:
         output.result(found, _print)
@@ -71,15 +67,6 @@ def report(
         progress(f"warning: {warning}")
     if found["silent"]:
         ctx.exit(raftcluster.Unavailable.exit_code)
-
-
-def _with_progress(log: Iterable[Batch]) -> Iterator[Batch]:
-    show = terminal_progress()
-    count = 0
-    for batch in log:
-        count += len(batch.entries)
-        show(f"{count} entries of the mail log read")
-        yield batch
 
 
 def _write_private(path: str, text: str) -> None:

@@ -21,6 +21,8 @@ from raftcluster.cli.common import (
     options,
     progress,
     reason_option,
+    terminal_progress,
+    working,
 )
 from raftcluster.errors import Incomplete, OutcomeUnknown, Rejected
 from raftcluster.internal.records import plain
@@ -111,7 +113,8 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
         progress(f"left out, because other recipients would lose them too: {_messages(shared)}")
     if ids:
         _confirm(f"discard {_messages(len(ids))} permanently", yes)
-    discarded, claimed = upkeep.discard_in_steps(quarantine, ids, author=author(), reason=_describe(terms))
+    with working(f"discarding {_messages(len(ids))}"):
+        discarded, claimed = upkeep.discard_in_steps(quarantine, ids, author=author(), reason=_describe(terms))
     if claimed:
         progress(f"left out, because they are being released: {', '.join(claimed)}")
     output.result({"discarded": discarded, "claimed": claimed, "shared": shared}, f"discarded {_messages(discarded)}")
@@ -166,9 +169,11 @@ def _select(terms: Mapping[str, Any]) -> list[SelectedMessage]:
     if not terms:
         return []
     select = control().quarantine.select
+    report = terminal_progress()
     page = select(**terms)
     found = list(page.messages)
     while page.next:
+        report(f"searching, found {len(found)}")
         page = select(page.next, **terms)
         found += page.messages
     if not found and ("sender" in terms or "recipient" in terms):

@@ -18,6 +18,7 @@ from raftcluster.cli.common import (
     data_directory,
     note_older_changes,
     progress,
+    terminal_progress,
     until_interrupted,
 )
 from raftcluster.cli.mail_arguments import to_client, to_mailbox
@@ -114,7 +115,10 @@ def logs(
     silent = set[str]()
     source = control().logs(since, follow=follow) if all_nodes else _own_log(since, follow)
     batches = _with_notices(source, silent)
-    if any(each is not None for each in selection.values()):
+    is_filtered = any(each is not None for each in selection.values())
+    if not follow and (is_filtered or form == "postgreyreport"):  # These may read for long without printing a line.
+        batches = with_progress(batches)
+    if is_filtered:
         batches = raftcluster.select_logs(batches, **selection)
     if form is None:
         for batch in batches:
@@ -152,6 +156,16 @@ def _with_notices(batches: Iterable[Batch], silent: set[str]) -> Iterator[Batch]
             silent.add(node) if reason else silent.discard(node)
             what = f"is not responding: {output.text(reason)}" if reason else "is responding again"
             output.echo(f"{output.text(node)} {what}", err=True)
+        yield batch
+
+
+def with_progress(log: Iterable[Batch]) -> Iterator[Batch]:
+    """Yield the batches unchanged, and show on a terminal how many entries have been read."""
+    show = terminal_progress()
+    count = 0
+    for batch in log:
+        count += len(batch.entries)
+        show(f"{count} entries of the mail log read")
         yield batch
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Sized
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -40,12 +40,12 @@ class CommandFailed(Exception):
 
 
 def time_call(site: Site, path: str, case: Case, seconds: float) -> Timing:
-    """Make one call after the other for about `seconds`. A call that returns an iterator is timed to its end."""
+    """Make one call after the other for about `seconds`. A call that returns a stream is timed to its end."""
     method = site.method(path)
 
     def call(arguments: dict[str, Any]) -> int:
         result = method(**arguments)
-        if isinstance(result, Iterator):
+        if isinstance(result, Iterable) and not isinstance(result, Sized):
             for _ in result:
                 pass
         return 0

@@ -10,7 +10,9 @@ from contextlib import closing, redirect_stderr, redirect_stdout, suppress
 
 import pytest
 
+from raftcluster.cli import common
 from raftcluster.cli.main import main
+from raftcluster.internal.throttling import progress
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.checkout import ROOT
@@ -103,3 +105,23 @@ def test_commands_print_only_through_the_output_module():
     """The exceptions print control codes of their own, or escape each foreign text themselves."""
     direct = {path.name for path in (ROOT / "cli").glob("*.py") if "click.echo(" in path.read_text()}
     assert direct <= {"output.py", "status_screen.py", "quarantine_search.py", "verify.py"}
+
+
+@pytest.mark.slow
+def test_blocking_work_shows_progress_only_on_a_terminal(node, monkeypatch):
+    monkeypatch.setattr(progress, "PROGRESS_SECONDS", 0.001)
+    shown = []
+    show = common.progress
+    monkeypatch.setattr(common, "progress", lambda text: (show(text), shown.append(text)))
+    assert run(node._directory.path, "config", "verify").stderr == ""
+
+    verify = node.config.verify
+
+    def slow_verify(**arguments):
+        eventually(lambda: shown, what="progress is shown")
+        return verify(**arguments)
+
+    monkeypatch.setattr(node.config, "verify", slow_verify)
+    *before, result, _ = at_terminal(node, "config verify").splitlines()
+    assert {re.sub(r"\d+", "N", line) for line in before} == {"verifying the history (N s)"}
+    assert result.endswith("are intact")

@@ -23,7 +23,7 @@ RIGHTS = {
         quarantine.show quarantine.headers quarantine.release quarantine.discard quarantine.select
         quarantine.release_many quarantine.discard_many quarantine.configure""",
     "change": """members.prefer audit transfer verify web.links web.withdraw files.put files.get files.remove files.log
-        files.rollback files.results files.stored files.hosts logs.lines quarantine.copies
+        files.rollback files.results files.stored files.hosts logs.lines quarantine.copies quarantine.search_forward
         greylist.records.forgetting""",
     "workers": """check propose query changes.watch leaders.watch objects.read objects.watch config.schema config.values
         config.problem config.local.set config.local.delete maillog.write quarantine.new_id

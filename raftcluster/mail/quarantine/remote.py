@@ -14,6 +14,7 @@ from raftcluster.codec import Value
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
+from raftcluster.internal.private import internals
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.quarantine.api import Quarantine, stores_no_messages
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -21,6 +22,8 @@ from raftcluster.mail.quarantine.limits import QUARANTINE_HOLD_SECONDS
 from raftcluster.mail.quarantine.machine import KINDS
 from raftcluster.mail.quarantine.release import malware_error
 from raftcluster.mail.quarantine.results import check_discarded, check_released
+from raftcluster.mail.quarantine.search.matching import to_terms
+from raftcluster.mail.quarantine.search.search import SearchPage
 from raftcluster.mail.quarantine.sending import send_to_hold
 
 if TYPE_CHECKING:
@@ -31,6 +34,8 @@ if TYPE_CHECKING:
 CALLS: Final = CallTable(KINDS)
 _MALWARE_MINOR: Final = 9
 """The lowest revision of the protocol at which the node checks a release for malware."""
+_FORWARD_MINOR: Final = 9
+"""The lowest revision of the protocol at which the node can search oldest first."""
 _BLOCK_BYTES: Final = 64 * KIB
 """Block size for sending an exported message, which may be larger than a frame."""
 
@@ -101,14 +106,32 @@ def _copies(extension: _Owner, id: str) -> dict[str, str] | None:
     return extension.census.of_message(id)
 
 
+def _search_forward(
+    extension: _Owner,
+    cursor: str = "",
+    *,
+    sender: str = "",
+    recipient: str = "",
+    address: str = "",
+    subject: str = "",
+    since: float = 0.0,
+    before: float | None = None,
+    exact: bool = False,
+) -> SearchPage:
+    """Return a page as `Quarantine.search` does, but oldest first, and from this node's copy of the data."""
+    terms = to_terms(sender, recipient, address, subject, since, before, exact)
+    return internals(extension.quarantine).search_forward(terms, cursor)
+
+
 CALLS.add(SocketCall("quarantine.upload", api=_uploaded, run=_uploaded))
 CALLS.add(SocketCall("quarantine.hold", api=Quarantine.hold, run=_held))
 
 
 class RemoteQuarantineInternals(NamedTuple):
-    """The private call of the quarantine that the command line makes."""
+    """The private calls of the quarantine that the command line makes."""
 
     copies: Callable[[str], dict[str, str] | None]
+    search_forward: Callable[..., SearchPage]
 
 
 class RemoteQuarantine(ApiPart):
@@ -124,14 +147,16 @@ class RemoteQuarantine(ApiPart):
             arguments["id"] = preparation.read("quarantine.new_id")
         return preparation.with_time_left(arguments)
 
-    def _to_release(self, arguments: dict[str, Any]) -> dict[str, Value]:
-        """Prepare the arguments of a release. A node of 1.0 refuses `malware` and makes no check, so we make it."""
+    def _node_minor(self) -> int:
         connection = self._client.connection()
         try:
-            about = connection.wait_about(self._client.patience(self._client.timeout))
+            return int(connection.wait_about(self._client.patience(self._client.timeout))["minor"])
         finally:
             self._client.release(connection)
-        if about["minor"] >= _MALWARE_MINOR:
+
+    def _to_release(self, arguments: dict[str, Any]) -> dict[str, Value]:
+        """Prepare the arguments of a release. A node of 1.0 refuses `malware` and makes no check, so we make it."""
+        if self._node_minor() >= _MALWARE_MINOR:
             return arguments
         if not arguments.get("malware") and self.is_malware(arguments["id"]):
             raise malware_error(arguments["id"])
@@ -195,7 +220,20 @@ class RemoteQuarantine(ApiPart):
 
     _census = CALLS.call("quarantine.census", _census, _census, workers=False)[0]
     _copies = CALLS.call("quarantine.copies", _copies, _copies, workers=False, right="change")[0]
+    _forward = CALLS.call("quarantine.search_forward", _search_forward, _search_forward, workers=False, right="change")[
+        0
+    ]
+
+    def _search_oldest_first(self, cursor: str, **terms: Any) -> SearchPage:
+        """Return a page of a search, oldest first. A node of 1.0 cannot, so all its results become one page."""
+        if cursor or self._node_minor() >= _FORWARD_MINOR:
+            return self._forward(cursor, **terms)
+        pages = [self.search(consistency="local", **terms)]
+        while pages[-1].next:
+            pages.append(self.search(pages[-1].next, consistency="local", **terms))
+        messages = [message for page in pages for message in page.messages]
+        return SearchPage(messages[::-1], "", 1.0, sum(page.unread for page in pages))
 
     @property
     def _internals(self) -> RemoteQuarantineInternals:
-        return RemoteQuarantineInternals(self._copies)
+        return RemoteQuarantineInternals(self._copies, self._search_oldest_first)

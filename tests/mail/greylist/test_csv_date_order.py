@@ -21,7 +21,7 @@ from raftcluster.mail.greylist.importers import triplet_csv
 def test_other_dates_settle_an_ambiguous_one(tmp_path, others, meant, step):
     rows = [f"192.0.2.{n},s@a.example,r@b.example,,{date}" for n, date in enumerate(["03/01/2027 8:30", *others])]
     (tmp_path / "triplets.csv").write_text("\n".join(rows[::step]))
-    found = triplet_csv.read([str(tmp_path / "triplets.csv")], None)
+    found = triplet_csv.read([str(tmp_path / "triplets.csv")], None, print)
     last_seen = {client: history[1] for client, _, _, history in found.triplets}
     assert last_seen.pop("192.0.2.0", None) == (meant and datetime.fromisoformat(meant).timestamp())
     assert len(last_seen) == len(others)

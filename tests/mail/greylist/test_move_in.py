@@ -483,3 +483,12 @@ def test_suggested_import_command_keeps_existing_whitelist_entries(site: ImportT
     assert (report["added"], report["kept"], report["removed_entries"]) == (1, 1, [])
     removed = site.greylist.lists.load(edited, sync=True)["removed_entries"]
     assert removed == [{"effect": "allow", "kind": "client-name", "pattern": "two.example"}]
+
+
+@pytest.mark.slow
+def test_progress_is_reported_while_reading_converting_and_importing(site: ImportTarget) -> None:
+    rows = "".join(f"10.{number // 250}.{number % 250}.1,a@example.net,b@example.org\n" for number in range(1_000))
+    lines: list[str] = []
+    move_in(site.greylist, "csv", site.file("known.csv", rows), progress=lines.append)
+    assert lines[:2] == ["1000 lines read", "1000 of 1000 triplets converted"]
+    assert lines[-1] == "1000 of 1000 records of csv imported"

@@ -11,6 +11,10 @@ import pytest
 
 import raftcluster
 from raftcluster import Service
+from raftcluster.calls.protocol import OLDEST_MINOR
+from raftcluster.cli import output
+from raftcluster.mail.quarantine import remote
+from raftcluster.mail.quarantine.search import reading, search
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from tests.mail.quarantine.single_host import Host, send
 from tests.support.clusters import Cluster
@@ -86,3 +90,47 @@ def test_release_command_delivers_malware_only_on_request(host: Host, options: l
     assert (recipient.state, recipient.claims) == ("held", 0)
     assert "handed to Postfix" in run(host.path, "quarantine", "release", infected, "1", "--malware", *options).stdout
     assert "malware" not in run(host.path, "quarantine", "release", clean, "1").stderr
+
+
+def _hold_in_pages(host: Host, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Hold seven messages, which a search returns in several pages. Return their ids, oldest first."""
+    monkeypatch.setattr(reading, "STATE_ROWS", 3)
+    monkeypatch.setattr(search, "_PAGE_BYTES", 1)
+    return sorted(host.hold(b"Subject: %s\r\n\r\n%d\r\n" % ([b"even", b"odd"][n % 2], n)) for n in range(7))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_node_of_1_0", [False, True])
+def test_listing_in_pages_is_the_search_in_reverse(
+    host: Host, monkeypatch: pytest.MonkeyPatch, is_node_of_1_0: bool
+) -> None:
+    ids = _hold_in_pages(host, monkeypatch)
+    if is_node_of_1_0:
+        monkeypatch.setattr(remote.RemoteQuarantine, "_node_minor", lambda self: OLDEST_MINOR)
+        monkeypatch.delattr(remote.RemoteQuarantine, "_forward")
+    assert host.listed() == ids
+    assert [line.split()[0] for line in run(host.path, "quarantine", "list").stdout.splitlines()] == ["id", *ids]
+    for options, count in (("--subject odd", 3), ("--subject none", 0), ("--since 1h", 7), ("--before 1h", 0)):
+        found = host.listed(*options.split())
+        assert len(found) == count
+        assert found[::-1] == host.listed(*options.split(), "--newest", "100")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["--json"]])
+def test_listing_prints_its_first_rows_before_it_reads_the_last(
+    host: Host, monkeypatch: pytest.MonkeyPatch, options: list[str]
+) -> None:
+    first, *_, last = _hold_in_pages(host, monkeypatch)
+    monkeypatch.setattr(output, "STYLED_ROWS", 1)
+    echo = output.echo
+
+    def discard_last_once_first_is_printed(text: str, **more: Any) -> None:
+        if first in text:
+            host.node.quarantine.discard(last)
+        echo(text, **more)
+
+    monkeypatch.setattr(output, "echo", discard_last_once_first_is_printed)
+    printed = run(host.path, "quarantine", "list", *options).stdout
+    assert first in printed
+    assert last not in printed

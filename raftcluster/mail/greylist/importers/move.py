@@ -98,7 +98,7 @@ def move_in(
         restriction: The restriction with which Postfix queries this cluster, `Service.postfix_line`. If it is given,
             `main_cf` in the result has the lines that Postfix's main.cf needs.
         author, reason: Who makes the changes, and why. Both are kept in the audit trail.
-        progress: Called with a line of text after each batch of records.
+        progress: Called with a line of text after each batch of records that was read, converted or imported.
 
     Returns:
         A dictionary that reports what was imported and what was skipped.
@@ -109,14 +109,17 @@ def move_in(
         Rejected: The predecessor is unknown, or a source cannot be read. Nothing was changed.
         Unavailable, OutcomeUnknown: The migration was interrupted. It is safe to retry.
     """
-    found = _read(predecessor, [os.fspath(each) for each in sources], None if config is None else Path(config))
+    progress = progress or (lambda text: None)
+    found = _read(
+        predecessor, [os.fspath(each) for each in sources], None if config is None else Path(config), progress
+    )
     move = _Move(greylist, found, dry_run, {"author": author, "reason": reason or f"moved in from {predecessor}"})
     before = move.settings
     now = _rows_of(greylist).header()["time"]
     if not keep_settings:
         move.take_settings()
     with _file_errors():
-        rows = InventoryRows(found, predecessor, move.settings, now)
+        rows = InventoryRows(found, predecessor, move.settings, now, progress)
     move.take_schemes(rows, now)
     passed = Counter(HEAD.unpack_from(row)[3] for _, row in rows.triplets.rows())
     inherited = sum(1 for _ in rows.inherited.rows())
@@ -124,7 +127,7 @@ def move_in(
         ClientRecord.unpack(row).is_allowed(now, move.settings.auto_allow) for _, row in rows.clients.rows()
     )
     description = f"{passed.total() + inherited} records of {predecessor}"
-    forgotten = 0 if dry_run else move.take_records(rows, description, progress or (lambda text: None))
+    forgotten = 0 if dry_run else move.take_records(rows, description, progress)
     lists = move.take_lists()
     entries = move.take_entries()
     if found.unnamed:
@@ -168,7 +171,7 @@ def _longer_waits(settings: Settings) -> list[str]:
     return [f"New clients on access lines (dsl, dynamic) wait {waits.delay // 1000} s here; {remedy}."]
 
 
-def _read(predecessor: str, sources: list[str], config: Path | None) -> Inventory:
+def _read(predecessor: str, sources: list[str], config: Path | None, progress: Callable[[str], None]) -> Inventory:
     if predecessor not in _READERS:
         raise Rejected(
             f"unknown predecessor {predecessor!r:.40}",
@@ -176,7 +179,7 @@ def _read(predecessor: str, sources: list[str], config: Path | None) -> Inventor
             remedy=f"choose one of {', '.join(_READERS)}",
         )
     with _file_errors():
-        found = _READERS[predecessor](sources, config)
+        found = _READERS[predecessor](sources, config, progress)
     for path, _ in found.lists:  # They are imported last, when the records are already stored.
         check_text(path)
     if not (found.triplets or found.inherited or found.clients):

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.system.file_status import exists, is_dir
+from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers import berkeley_db, postgrey_options
 from raftcluster.mail.greylist.importers.inventory import ROW_ERRORS, Inventory
 from raftcluster.mail.greylist.importers.sources import opened, text_blocks, text_lines
@@ -28,7 +29,7 @@ _PASSES_MAX: Final = 10**8
 """Upper bound for a count of passes. If a row's first number is at least this large, it is a timestamp."""
 
 
-def read(sources: list[str], config: Path | None) -> Inventory:
+def read(sources: list[str], config: Path | None, progress: Callable[[str], None]) -> Inventory:
     """Read postgrey's database directories, database files or dumps into an inventory."""
     found = Inventory()
     paths = [Path(each) for each in sources]
@@ -36,7 +37,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     postgrey_options.translate(options, found)
     paths = paths or [postgrey_options.directory_of(options)]
     for path in paths:
-        for key, value in berkeley_db.from_dump(_dump(path, found), found.skip_row):
+        for key, value in counted(berkeley_db.from_dump(_dump(path, found), found.skip_row), progress, "rows read"):
             try:
                 _add_row(key, value, found)
             except ROW_ERRORS as error:

@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Final
 
+from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers.inventory import ROW_ERRORS, Inventory, TripletHistory
-from raftcluster.mail.greylist.importers.spool import Spool
+from raftcluster.mail.greylist.importers.spool import Row, Spool
 from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme
 from raftcluster.mail.greylist.machine import clients
 from raftcluster.mail.greylist.machine.clients import PASSES_MAX, ClientRecord, client_key
@@ -66,7 +67,10 @@ class InventoryRows:
     Invalid records are marked as skipped in the inventory.
     """
 
-    def __init__(self, inventory: Inventory, predecessor: str, settings: Settings, now: int) -> None:
+    def __init__(
+        self, inventory: Inventory, predecessor: str, settings: Settings, now: int, progress: Callable[[str], None]
+    ) -> None:
+        self._progress = progress
         self._settings = settings
         self._waits = waits_of(settings)
         self._now = now
@@ -84,7 +88,7 @@ class InventoryRows:
         """Additional key schemes that checks must use in order to find all of the records."""
 
         self._add_triplets(inventory)
-        for key, history in inventory.inherited:
+        for key, history in self._counted(inventory.inherited, "records"):
             self._add_record(self.inherited, key, b"", history)
         self._add_clients(inventory)
         self._add_predecessor_scheme(inventory)
@@ -96,11 +100,14 @@ class InventoryRows:
         """
         self.inherited = SpooledRows(_join_records)
 
+    def _counted(self, rows: Spool[Row], what: str) -> Iterator[Row]:
+        return counted(rows, self._progress, f"of {len(rows)} {what} converted")
+
     def _add_triplets(self, inventory: Inventory) -> None:
         """Add each triplet in normal form, so that it has the key that a check of the same mail would use."""
         cached_network = lru_cache(_NORMAL_FORM_CACHE_SIZE)(self._network)
         cached_recipient = lru_cache(_NORMAL_FORM_CACHE_SIZE)(normal_recipient)
-        for client, sender, recipient, history in inventory.triplets:
+        for client, sender, recipient, history in self._counted(inventory.triplets, "triplets"):
             try:
                 triplet = pack_triplet(cached_network(client), normal_sender(sender), cached_recipient(recipient))
                 stored_triplet = b"" if self._settings.privacy else triplet
@@ -111,7 +118,7 @@ class InventoryRows:
 
     def _add_clients(self, inventory: Inventory) -> None:
         """Add the passes that the previous greylister counted for each client."""
-        for client, passes, is_exempt, last_pass in inventory.clients:
+        for client, passes, is_exempt, last_pass in self._counted(inventory.clients, "clients"):
             try:
                 if is_exempt:
                     # The client stays exempt even if the cluster requires more passes than the predecessor did.

@@ -7,12 +7,13 @@ time of the first attempt. Each pass renews the key's expiry, which is the only 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.system.file_status import exists, is_socket
+from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers import redis_db
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.sources import head_of, opened, read_options
@@ -26,7 +27,7 @@ _UNITS: Final = {"": 1, "s": 1, "min": MINUTE, "h": HOUR, "d": DAY, "w": 7 * DAY
 _DOMAINS: Final = "greylist-whitelist-domains.inc"
 
 
-def read(sources: list[str], config: Path | None) -> Inventory:
+def read(sources: list[str], config: Path | None, progress: Callable[[str], None]) -> Inventory:
     """Read rspamd's keys from Redis files or servers into an inventory."""
     found = Inventory(defaults={"delay": 5 * MINUTE})
     options = _configure(config, found)
@@ -35,7 +36,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     envelope = re.compile(re.escape(prefix).encode() + rb"([0-9a-z]{20})")
     for source in sources or [_DUMP]:
         found.sources.append(source)
-        for key, value, expires in _items(source, prefix, found):
+        for key, value, expires in counted(_items(source, prefix, found), progress, "keys read"):
             if not (hashed := envelope.fullmatch(key)):
                 continue
             if not re.fullmatch(rb"\d{1,11}", value):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers import sql_dump
 from raftcluster.mail.greylist.importers.inventory import (
     ROW_ERRORS,
@@ -49,7 +50,7 @@ _TABLES: Final = {
 }
 
 
-def read(sources: list[str], config: Path | None) -> Inventory:
+def read(sources: list[str], config: Path | None, progress: Callable[[str], None]) -> Inventory:
     """Read sqlgrey's SQLite files or SQL dumps into an inventory."""
     found = Inventory(defaults={"delay": 5 * MINUTE, "window": DAY, "life": 60 * DAY, "network4": 24, "network6": 64})
     options = _configure(config or CONFIG, found) if config or exists(CONFIG) else {}
@@ -58,7 +59,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
         raise Rejected("sqlgrey's database was not specified", subject="source", remedy=_REMEDY)
     for source in sources or [str(_HOME / options.get("db_name", "sqlgrey"))]:
         found.sources.append(source)
-        for table, row in _rows(Path(source), found):
+        for table, row in counted(_rows(Path(source), found), progress, "rows read"):
             try:
                 if table.startswith("opt"):
                     _add_opt_entry(table, row, options.get("optmethod", "none"), found)

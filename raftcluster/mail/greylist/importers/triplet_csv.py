@@ -10,12 +10,13 @@ from __future__ import annotations
 import csv
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers.inventory import (
     ROW_ERRORS,
     Inventory,
@@ -51,14 +52,14 @@ _TIMES: Final = ("first", "last")
 _REMEDY: Final = "specify a file with the columns client, sender, recipient, and optionally first, last, passed"
 
 
-def read(sources: list[str], config: Path | None) -> Inventory:
+def read(sources: list[str], config: Path | None, progress: Callable[[str], None]) -> Inventory:
     """Read CSV files of triplets into an inventory."""
     if not sources or config:
         raise Rejected("csv takes at least one file, and no configuration", subject="source", remedy=_REMEDY)
     found = Inventory(sources=sources)
     for source in sources:
         with opened(Path(source)) as file:
-            _read_lines(source, text_lines(file, Path(source), "strict"), found)
+            _read_lines(source, counted(text_lines(file, Path(source), "strict"), progress, "lines read"), found)
     if found.skipped and not found.triplets:
         raise Rejected("{what}: {why}".format(**found.skipped[0]), subject="source", remedy=_REMEDY)
     return found

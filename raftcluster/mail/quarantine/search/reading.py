@@ -79,6 +79,11 @@ def read_states(host: Host, stop: bytes) -> tuple[list[tuple[bytes, bytes]], byt
     return rows, (rows[-1][0] if len(rows) == STATE_ROWS else b"")
 
 
+def read_states_after(host: Host, after: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the first `STATE_ROWS` ids after `after` with their packed states, in ascending order."""
+    return host.query(NAME, lambda tables, now: tables.scan(STATES, after + b"\0", limit=STATE_ROWS))
+
+
 def read_records(host: Host, ids: Sequence[bytes]) -> Iterator[tuple[bytes, HeldMessage | None]]:
     """Yield each id with its record, or with None if the message is no longer held."""
     position = 0

@@ -1,4 +1,4 @@
-"""The search for held messages, newest first.
+"""The search for held messages, newest first or oldest first.
 
 Every result is freshly read from its record and its header. A call searches for a limited time, and then returns a
 cursor for the next call. If the host has an `index`, the search uses it to skip messages that cannot match.
@@ -30,6 +30,7 @@ from raftcluster.mail.quarantine.search.reading import (
     read_heading,
     read_records,
     read_states,
+    read_states_after,
 )
 from raftcluster.mail.quarantine.verdict import FilterVerdict, read_verdict
 
@@ -104,11 +105,25 @@ class Search:
         span = self._host.query(NAME, _read_span, consistency=consistency)
         end = time.monotonic() + QUARANTINE_SEARCH_SECONDS
         for position in self._examine(stop):
-            if position and (len(self._found) >= limit or self._size >= _PAGE_BYTES or time.monotonic() >= end):
+            if position and self._is_page_over(limit, end):
                 if span and position > span[0]:
                     return SearchPage(self._found, position.hex(), _progress(position, *span), self._unread)
                 break
         return SearchPage(self._found, "", 1.0, self._unread)
+
+    def page_forward(self, after: bytes, limit: int) -> SearchPage:
+        """Return up to `limit` matching messages whose ids come after `after`, oldest first."""
+        span = self._host.query(NAME, _read_span)
+        end = time.monotonic() + QUARANTINE_SEARCH_SECONDS
+        for position in self._examine_forward(after):
+            if self._is_page_over(limit, end):
+                if span and position < span[-1]:
+                    return SearchPage(self._found, position.hex(), 1 - _progress(position, *span), self._unread)
+                break
+        return SearchPage(self._found, "", 1.0, self._unread)
+
+    def _is_page_over(self, limit: int, end: float) -> bool:
+        return len(self._found) >= limit or self._size >= _PAGE_BYTES or time.monotonic() >= end
 
     def _examine(self, stop: bytes) -> Iterator[bytes]:
         """Examine the messages before `stop` in descending order, yielding the id reached so far."""
@@ -118,19 +133,34 @@ class Search:
             if step is None:
                 complete = None
                 step = self._walk(stop)
-            for ident, message in read_records(self._host, step.ids):
-                if message is not None:
-                    self._consider(message)
-                yield ident
+            yield from self._consider_each(step.ids)
             stop = step.start
             yield stop
+
+    def _examine_forward(self, after: bytes) -> Iterator[bytes]:
+        """Examine the messages after `after` in ascending order, yielding the id reached so far."""
+        while rows := read_states_after(self._host, after):
+            yield from self._consider_each(self._candidates(rows))
+            after, _ = rows[-1]
+            yield after
 
     def _walk(self, stop: bytes) -> SearchStep:
         """Scan the next ids directly in the tables, and skip those that are known not to match."""
         rows, start = read_states(self._host, stop)
+        return SearchStep(self._candidates(rows), start)
+
+    def _candidates(self, rows: list[tuple[bytes, bytes]]) -> list[bytes]:
+        """Return the ids of neighboring rows of the `states` table, without those that are known not to match."""
         ids = [ident for ident, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
-        unfitting = self._index.unfitting(self._terms, ids[-1], ids[0] + b"\0") if self._index and ids else set()
-        return SearchStep([ident for ident in ids if ident not in unfitting], start)
+        unfitting = self._index.unfitting(self._terms, min(ids), max(ids) + b"\0") if self._index and ids else set()
+        return [ident for ident in ids if ident not in unfitting]
+
+    def _consider_each(self, ids: list[bytes]) -> Iterator[bytes]:
+        """Add the messages that match to the page, yielding each id after it was examined."""
+        for ident, message in read_records(self._host, ids):
+            if message is not None:
+                self._consider(message)
+            yield ident
 
     def _consider(self, message: HeldMessage) -> None:
         content = message.content
