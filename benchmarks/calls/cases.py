@@ -130,8 +130,10 @@ def _postfix_log(site: Site) -> list[str]:
 
 
 def _token(site: Site) -> Arguments:
+    earlier = {each.token_id for each in site.admin.tokens.list()}
     site.admin.members.invite("mx9", addresses=["127.0.0.1"])
-    return {"token_id": site.admin.tokens.list()[-1].token_id}
+    (new,) = {each.token_id for each in site.admin.tokens.list()} - earlier
+    return {"token_id": new}
 
 
 def _backup(site: Site) -> Path:
