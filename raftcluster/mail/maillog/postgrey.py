@@ -10,6 +10,7 @@ a new field or line.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final
 
 from raftcluster.events.system_log import syslog_time
@@ -30,8 +31,9 @@ def postgrey_lines(batches: Batches) -> Iterator[str]:
     Args:
         batches: The result of `Node.logs`, `Client.logs` or `read_logs`. Entries of other protections are left out.
     """
+    head = lru_cache(maxsize=16)(_head)  # Neighboring entries often share their second.
     for node, entry in greylist_entries(batches):
-        yield f"{_head(node, entry, PROGRAM)}{postgrey_text(entry)}"
+        yield head(node, int(entry.time), PROGRAM) + postgrey_text(entry)
 
 
 def postgrey_text(entry: MailLogEntry) -> str:
@@ -59,14 +61,14 @@ def reject_line(node: str, entry: MailLogEntry) -> str:
     """Format a deferral as a log line of Postfix's smtpd."""
     client, recipient = f"{_word(entry.client_name or 'unknown')}[{_word(entry.client)}]", _word(entry.recipient)
     return (
-        f"{_head(node, entry, 'postfix/smtpd')}NOQUEUE: reject: RCPT from {client}: 450 4.2.0 <{recipient}>: "
+        f"{_head(node, entry.time, 'postfix/smtpd')}NOQUEUE: reject: RCPT from {client}: 450 4.2.0 <{recipient}>: "
         f"Recipient address rejected: Greylisted; from=<{_word(entry.sender)}> to=<{recipient}> "
         f"helo=<{_word(entry.helo)}>"
     )
 
 
-def _head(node: str, entry: MailLogEntry, program: str) -> str:
-    return f"{syslog_time(entry.time)} {_word(node)} {program}[0]: "  # Analyzers expect a process id; the log has none.
+def _head(node: str, seconds: float, program: str) -> str:
+    return f"{syslog_time(seconds)} {_word(node)} {program}[0]: "  # Analyzers expect a process id; the log has none.
 
 
 def _word(text: str) -> str:
