@@ -25,6 +25,10 @@ BY_HAND = [
     ("raftcluster/internal/concurrency/supervision.py", "This makes the supervised threads."),
     ("raftcluster/internal/concurrency/threads.py", "The future has the error, which its caller raises or logs."),
     ("raftcluster/internal/concurrency/threads.py", "Likewise for each call that a pool's thread runs."),
+    (
+        "raftcluster/internal/throttling/progress.py",
+        "It only prints the progress of a command, and belongs to no node.",
+    ),
     ("raftcluster/leases/holder.py", "The holder is told that the lease is lost."),
     ("raftcluster/lifecycle/destruction.py", "It closes the node, and the next start finishes its work."),
     ("raftcluster/mail/maillog/merge.py", ONE_REQUEST),
