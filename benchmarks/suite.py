@@ -56,17 +56,17 @@ def build_parser() -> argparse.ArgumentParser:
         prog="./run bench", description=__doc__, epilog=OTHERS, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    default = "default: those of the summary, in about ten minutes"
-    add("cases", nargs="*", metavar="CASE", help=f"cases, groups, or `{ALL}` that are published ({default}). {known}")
+    default = "default: those that are published, in about ten minutes"
+    add("cases", nargs="*", metavar="CASE", help=f"cases, groups, or `{ALL}` ({default}). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
-    add("--rounds", type=int, default=3, help="default: %(default)s")
+    add("--rounds", type=int, default=2, help="default: %(default)s")
     add("--seconds", type=float, help="of every case in a round (default: each case has its own)")
     add("--warm-up", type=float, help="seconds before that (default: each case has its own)")
     add("--seed", type=int, default=1, help="of the mail, its arrivals and the curve's keys (default: %(default)s)")
     add("--directory", type=Path, default=DIRECTORY, help="for the servers' data: choose a real disk")
     add("--json", type=Path, metavar="FILE", help="for the samples (default: results.json in the directory)")
     add("--from", dest="source", type=Path, metavar="FILE", help="measure nothing, and report these samples")
-    add("--write", action="store_true", help="publish the run in docs/background/performance.md and benchmarks/")
+    add("--write", action="store_true", help="publish the run in the README, the manual and RESULTS.md")
     add("--profile", default="", metavar="COMMAND", help="runs for each server's {pid} and {name}, and ends by SIGINT")
     add = parser.add_argument_group("measurements of one part, instead").add_argument
     add("--table", type=int, nargs="?", const=MILLION, metavar="TRIPLETS", help="cost of clean-up and statistics")
@@ -80,12 +80,12 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[Case]:
-    """Return the cases that the command line names, or else those of the summary."""
+    """Return the cases that the command line names, or else the published ones."""
     baseline = options.baseline
     python = baseline and (baseline / ".venv/bin/python" if baseline.is_dir() else baseline).absolute()
     if python and not python.exists():
         parser.error(f"--baseline: {python} does not exist; `./run demo` in that checkout makes it")
-    names = set(options.cases or publication.SUMMARY.names)
+    names = set(options.cases or publication.NAMES)
     if ALL in names:
         names = names - {ALL} | set(cases.HEADINGS)
     groups = cases.groups(python)
@@ -93,9 +93,9 @@ def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> lis
         parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
     if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
-    is_whole = options.cases in ([], [ALL], ["sustained"])
+    is_whole = options.cases in ([], [ALL])
     if options.write and (not is_whole or options.seconds or options.warm_up is not None):
-        parser.error("--write publishes a whole run: name nothing, `all` or `sustained`, and no --seconds or --warm-up")
+        parser.error("--write publishes a whole run: name nothing or `all`, and no --seconds or --warm-up")
     chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
     if not python:
         chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
@@ -176,24 +176,9 @@ def _measure_part(options: argparse.Namespace) -> int:
 
 
 def _publish(results: Results) -> None:
-    from benchmarks.throughput import plot  # Matplotlib takes seconds to load.
-
     if objections := publication.objections(results):
-        sys.exit(f"The page was not written: {'; '.join(objections)}.")
+        sys.exit(f"The pages were not written: {'; '.join(objections)}.")
     publication.write(results)
-    sections = publication.sections_of(results)
-    if publication.SUMMARY in sections:
-        plot.draw_curves(results, ROOT / "docs/background/plots/concurrency.png")
-    if publication.FULL_TABLE in sections:
-        plot.draw_bars(results, ROOT / "benchmarks/throughput.png")
-
-
-def _report(results: Results, *, write: bool) -> None:
-    print(f"\n{report.table(results)}\n\n{report.targets(results)}")
-    if results.rows.keys() == publication.SUMMARY.names and not publication.objections(results):
-        print(f"\n{report.summary(results)}")
-    if write:
-        _publish(results)
 
 
 def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
@@ -201,9 +186,11 @@ def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
         return _measure_part(options)
     chosen = [] if options.source else _choose(parser, options)
     needed = [each for case in chosen for each in systems.prerequisites_of(case)]
-    prerequisites.require([*needed, prerequisites.MATPLOTLIB] if options.write else needed)
+    prerequisites.require(needed)
     results = Results.load(options.source) if options.source else _compare(chosen, options)
-    _report(results, write=options.write)
+    print(f"\n{report.table(results)}")
+    if options.write:
+        _publish(results)
     if failures := [reason for case in chosen if (reason := systems.failure(case, results.rows[case.name]))]:
         print(f"The run failed: {'; '.join(failures)}.", file=sys.stderr)
         return 1

@@ -1,6 +1,6 @@
 """Measures checks at hosts that are far apart, beside etcd: `./run bench --distance`.
 
-It prints the table "At a distance" for docs/background/performance.md. benchmarks/README.md has the method.
+It prints a table in Markdown. benchmarks/README.md has the method.
 """
 
 from __future__ import annotations

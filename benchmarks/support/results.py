@@ -9,8 +9,8 @@ import shutil
 import statistics
 import subprocess
 from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Container
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import psutil
@@ -70,6 +70,10 @@ class Results:
     baseline: str
     """The release or commit that has run the cases `base-*`."""
     rows: dict[str, Row] = field(default_factory=dict)
+
+    def only(self, names: Container[str]) -> Results:
+        """Return the same run with only these cases."""
+        return replace(self, rows={name: row for name, row in self.rows.items() if name in names})
 
     def save(self, file: Path) -> None:
         file.write_text(json.dumps(self, default=vars, indent=1) + "\n")

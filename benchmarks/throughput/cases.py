@@ -1,4 +1,4 @@
-"""The cases that are measured, and the ratios between them with their targets.
+"""The cases that are measured, and the ratios between them.
 
 A case whose name begins with `base-` runs the code of another checkout, the baseline. Such cases are not published.
 """
@@ -31,9 +31,8 @@ from benchmarks.throughput.peers.workers import RedisPy, Workers
 from benchmarks.throughput.rounds import Case, Layout
 
 BASE: Final = "base-"
-LONG_SECONDS: Final = 10
-"""The headline cases, and all that are compared with them, are measured for this long in each round."""
-SHORT_SECONDS: Final = 5
+SECONDS: Final = 5
+"""A case is measured for this long in each round."""
 SUSTAINED_WARM_UP: Final = 45
 """The seconds of load that fill the DNS caches and the tables before a sustained case is measured."""
 SUSTAINED_SECONDS: Final = 20
@@ -58,7 +57,6 @@ SLOW_CURVE: Final = {
     connections: (f"serve-slow-{connections}", f"postgrey-slow-{connections}") for connections in CURVE
 }
 """The same cases with slower syncs."""
-CURVES: Final = {"this disk": CURVE, f"syncs {SYNC_DELAY_MS} ms longer": SLOW_CURVE}
 
 HEADINGS: Final = {
     "moved": "A site that has moved in from postgrey",
@@ -72,7 +70,7 @@ HEADINGS: Final = {
     "conditions": "Other loads, and a fault",
     "sustained": "A site that has moved in: cold and sustained",
 }
-"""These groups of cases are published, each under its heading."""
+"""The heading of each group in a table. `./run bench all` measures these groups."""
 _WITH_TWIN: Final = (
     *("serve-moved", "many-moved", "check-moved", "acheck-moved"),
     *("serve", "serve-random", "serve-delay", "many", "counter", "counter-1", "dict", "reads"),
@@ -80,7 +78,7 @@ _WITH_TWIN: Final = (
 
 
 def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
-    """Return the groups of cases in the order of a round, in which the two sides of a target are neighbours.
+    """Return the groups of cases in the order of a round, in which the two sides of a ratio are neighbours.
 
     Args:
         baseline: The Python interpreter of the checkout that runs the cases `base-*`.
@@ -96,16 +94,12 @@ def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
         "workers": _workers(),
         "conditions": _conditions(),
         "sustained": _sustained(),
-        "unpublished": _unpublished(baseline),
+        "others": _others(baseline),
     }
 
 
-def _long(name: str, label: str, in_flight: int, *layouts: Layout, stored: str = MAJORITY) -> Case:
-    return Case(name, label, in_flight, layouts, LONG_SECONDS, stored)
-
-
-def _short(name: str, label: str, in_flight: int, *layouts: Layout, stored: str = MAJORITY) -> Case:
-    return Case(name, label, in_flight, layouts, SHORT_SECONDS, stored)
+def _case(name: str, label: str, in_flight: int, *layouts: Layout, stored: str = MAJORITY) -> Case:
+    return Case(name, label, in_flight, layouts, SECONDS, stored)
 
 
 def _twin(case: Case, baseline: Path | None, name: str = "") -> Case:
@@ -115,16 +109,16 @@ def _twin(case: Case, baseline: Path | None, name: str = "") -> Case:
 
 
 def _submit(in_flight: int) -> Case:
-    return _short(f"submit-{in_flight}", "`submit`, no DNS or mail log", in_flight, Embedded)
+    return _case(f"submit-{in_flight}", "`submit`, no DNS or mail log", in_flight, Embedded)
 
 
 def _moved() -> list[Case]:
     return [
-        _long("postgrey-moved", "postgrey on one host, with the same data", 64, UsedPostgrey, stored=ONLY_DISK),
-        _long("serve-moved", "**`serve`, as installed**", 64, MovedServed),
-        _long("check-moved", "`check` in threads, as installed", THREADS, partial(MovedEmbedded, call="check")),
-        _long("acheck-moved", "`acheck` in tasks, as installed", TASKS, partial(MovedEmbedded, call="acheck")),
-        _long("many-moved", "**`check_many`, as installed**", 4096, partial(MovedEmbedded, call="check_many")),
+        _case("postgrey-moved", "postgrey on one host, with the same data", 64, UsedPostgrey, stored=ONLY_DISK),
+        _case("serve-moved", "`serve`, as installed", 64, MovedServed),
+        _case("check-moved", "`check` in threads, as installed", THREADS, partial(MovedEmbedded, call="check")),
+        _case("acheck-moved", "`acheck` in tasks, as installed", TASKS, partial(MovedEmbedded, call="acheck")),
+        _case("many-moved", "`check_many`, as installed", 4096, partial(MovedEmbedded, call="check_many")),
     ]
 
 
@@ -132,65 +126,65 @@ def _sustained() -> list[Case]:
     """Return the sustained cases with cold ones of their own, because only the figures of one run are comparable."""
 
     def beside_postgrey(suffix: str, warm_up: float) -> list[Case]:
-        theirs = _long(f"postgrey-{suffix}", f"postgrey on one host, {suffix}", 64, UsedPostgrey, stored=ONLY_DISK)
-        ours = _long(f"serve-{suffix}", f"`serve`, as installed, {suffix}", 64, MovedServed)
+        theirs = _case(f"postgrey-{suffix}", f"postgrey on one host, {suffix}", 64, UsedPostgrey, stored=ONLY_DISK)
+        ours = _case(f"serve-{suffix}", f"`serve`, as installed, {suffix}", 64, MovedServed)
         return [replace(case, warm_up=warm_up, seconds=SUSTAINED_SECONDS) for case in (theirs, ours)]
 
     return [*beside_postgrey("cold", Case.warm_up), *beside_postgrey("sustained", SUSTAINED_WARM_UP)]
 
 
-def _beside_postgrey(names: tuple[str, str], connections: int, seconds: float, sync_delay_ms: int = 0) -> list[Case]:
+def _beside_postgrey(names: tuple[str, str], connections: int, sync_delay_ms: int = 0) -> list[Case]:
     ours, theirs = names
     postgrey, served = (partial(peer, sync_delay_ms=sync_delay_ms) for peer in (Postgrey, Served))
     return [
-        Case(theirs, "postgrey on one host", connections, [postgrey], seconds, ONLY_DISK),
-        Case(ours, "`serve`, as installed", connections, [served], seconds, MAJORITY),
+        Case(theirs, "postgrey on one host", connections, [postgrey], SECONDS, ONLY_DISK),
+        Case(ours, "`serve`, as installed", connections, [served], SECONDS, MAJORITY),
     ]
 
 
 def _concurrency() -> list[Case]:
-    """Return the curve without its point at 64 connections, which is among the headline cases."""
+    """Return the curve without its point at 64 connections, which is in the group `postfix`."""
     points = [(names, connections) for connections, names in CURVE.items() if connections != 64]
-    return [case for names, connections in points for case in _beside_postgrey(names, connections, SHORT_SECONDS)]
+    return [case for names, connections in points for case in _beside_postgrey(names, connections)]
 
 
 def _slow() -> list[Case]:
     return [
         case
         for connections, names in SLOW_CURVE.items()
-        for case in _beside_postgrey(names, connections, SHORT_SECONDS, SYNC_DELAY_MS)
+        for case in _beside_postgrey(names, connections, SYNC_DELAY_MS)
     ]
 
 
 def _postfix() -> list[Case]:
     return [
-        *_beside_postgrey(CURVE[64], 64, LONG_SECONDS),
-        _long("serve-11m", "`serve` with 11 million triplets", 64, partial(AgedServed, age=LARGE_SITE)),
-        _long("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
-        _long("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
+        *_beside_postgrey(CURVE[64], 64),
+        _case("serve-11m", "`serve` with 11 million triplets", 64, partial(AgedServed, age=LARGE_SITE)),
+        _case("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
+        _case("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
     ]
 
 
 def _batches() -> list[Case]:
     many = partial(Embedded, call="check_many")
     return [
-        _long("hashicorp", "Go, hashicorp/raft and bbolt", 4096, Hashicorp),
-        _long("many", "`check_many`, no DNS or mail log", 4096, many),
-        _long("many-11m", "the same with 11 million triplets", 4096, partial(AgedEmbedded, age=LARGE_SITE)),
-        _long("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
-        _long("many-plain", "the same without the C extension", 4096, partial(many, defaults=True, extension=False)),
+        _case("hashicorp", "Go, hashicorp/raft and bbolt", 4096, Hashicorp),
+        _case("many", "`check_many`, no DNS or mail log", 4096, many),
+        _case("many-11m", "the same with 11 million triplets", 4096, partial(AgedEmbedded, age=LARGE_SITE)),
+        _case("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
+        _case("many-plain", "the same without the C extension", 4096, partial(many, defaults=True, extension=False)),
     ]
 
 
 def _stores() -> list[Case]:
     return [
-        _short("valkey", "Valkey with `WAITAOF`", 256, *valkey.LAYOUTS),
-        _short("redis", "Redis with `WAIT`", 256, Redis),
+        _case("valkey", "Valkey with `WAITAOF`", 256, *valkey.LAYOUTS),
+        _case("redis", "Redis with `WAIT`", 256, Redis),
         _submit(256),
-        _short("postgres", "PostgreSQL, synchronous standby", 64, Postgres),
-        _short("etcd", "etcd", 256, *etcd.LAYOUTS),
-        _long("check", "`check` in threads, as installed", THREADS, partial(Embedded, call="check", defaults=True)),
-        _long("acheck", "`acheck` in tasks, as installed", TASKS, partial(Embedded, call="acheck", defaults=True)),
+        _case("postgres", "PostgreSQL, synchronous standby", 64, Postgres),
+        _case("etcd", "etcd", 256, *etcd.LAYOUTS),
+        _case("check", "`check` in threads, as installed", THREADS, partial(Embedded, call="check", defaults=True)),
+        _case("acheck", "`acheck` in tasks, as installed", TASKS, partial(Embedded, call="acheck", defaults=True)),
     ]
 
 
@@ -198,10 +192,10 @@ def _objects() -> list[Case]:
     def beside_pysyncobj(work: str, ours: str, theirs: str) -> list[Case]:
         tuned = [partial(PySyncObj, work=work, settings=tuning) for tuning in TUNINGS]
         return [
-            _short(work, f"`{ours}`", 256, partial(OurObjects, work=work)),
-            _short(f"pysyncobj-{work}", f"PySyncObj's `{theirs}`", 256, *tuned, stored=NO_DISK),
-            _short(f"{work}-bulk", f"`{ours}` in batches", 4096, partial(OurObjects, work=f"{work}-bulk")),
-            _short(f"pysyncobj-{work}-bulk", f"PySyncObj's `{theirs}`", 4096, *tuned, stored=NO_DISK),
+            _case(work, f"`{ours}`", 256, partial(OurObjects, work=work)),
+            _case(f"pysyncobj-{work}", f"PySyncObj's `{theirs}`", 256, *tuned, stored=NO_DISK),
+            _case(f"{work}-bulk", f"`{ours}` in batches", 4096, partial(OurObjects, work=f"{work}-bulk")),
+            _case(f"pysyncobj-{work}-bulk", f"PySyncObj's `{theirs}`", 4096, *tuned, stored=NO_DISK),
         ]
 
     return [
@@ -211,10 +205,10 @@ def _objects() -> list[Case]:
 
 
 def _conditions() -> list[Case]:
-    random = _short("serve-random", "`serve`, arrivals at random times", 64, partial(Served, rate=1000))
-    delay = _short("serve-delay", "`serve`, 1 ms between the nodes", 64, partial(Served, delay_ms=1))
-    reads = _short("reads", "local reads of a `Dict`'s row", 1, partial(OurObjects, work="reads"), stored="")
-    failover = _short("failover", "`serve`, the leader is killed", 64, Failover)
+    random = _case("serve-random", "`serve`, arrivals at random times", 64, partial(Served, rate=1000))
+    delay = _case("serve-delay", "`serve`, 1 ms between the nodes", 64, partial(Served, delay_ms=1))
+    reads = _case("reads", "local reads of a `Dict`'s row", 1, partial(OurObjects, work="reads"), stored="")
+    failover = _case("failover", "`serve`, the leader is killed", 64, Failover)
     return [random, delay, _submit(1), reads, replace(failover, figure="pause_seconds")]
 
 
@@ -223,27 +217,28 @@ def _workers() -> list[Case]:
         ours = partial(Workers, call="check", threads=threads)
         theirs = partial(RedisPy, call="check", threads=threads)
         return [
-            _short(f"worker-{suffix}", f"`greylist.check`, {shape}", 48, ours),
-            _short(f"redis-py-{suffix}", f"redis-py's check, {shape}", 48, theirs),
+            _case(f"worker-{suffix}", f"`check`, {shape}, no DNS", 48, ours),
+            _case(f"redis-py-{suffix}", f"redis-py's check, {shape}", 48, theirs),
         ]
 
+    installed = partial(Workers, call="check", threads=1, defaults=True)
     return [
+        _case("worker-1", "`check`, one process, as installed", 1, installed),
+        _case("worker-defaults", "`check`, 48 processes, as installed", 48, installed),
         *checks("check", "48 processes", threads=1),
         *checks("threads", "3 processes of 16 threads", threads=16),
-        _short("worker-get", "`config.get`, 48 processes", 48, partial(Workers, call="get", threads=1), stored=""),
-        _short(
-            "redis-py-get", "redis-py's `get`, 48 processes", 48, partial(RedisPy, call="get", threads=1), stored=""
-        ),
+        _case("worker-get", "`config.get`, 48 processes", 48, partial(Workers, call="get", threads=1), stored=""),
+        _case("redis-py-get", "redis-py's `get`, 48 processes", 48, partial(RedisPy, call="get", threads=1), stored=""),
     ]
 
 
-def _unpublished(baseline: Path | None) -> list[Case]:
+def _others(baseline: Path | None) -> list[Case]:
     """Return the cases that only serve for comparison with an earlier checkout, or with `--policy`."""
-    single = _short("counter-1", "`Counter.add`, one at a time", 1, partial(OurObjects, work="counter"))
+    single = _case("counter-1", "`Counter.add`, one at a time", 1, partial(OurObjects, work="counter"))
     ours = {case.name: case for case in (*_moved(), *_postfix(), *_batches(), *_objects(), *_conditions(), single)}
     return [
         single,
-        _long("serve-no-spf", "`serve` without SPF", 64, ServedWithoutSpf),
+        _case("serve-no-spf", "`serve` without SPF", 64, ServedWithoutSpf),
         *(_twin(ours[name], baseline) for name in _WITH_TWIN),
         _twin(_submit(1), baseline, "1"),
         _twin(_submit(256), baseline, "256"),
@@ -254,38 +249,28 @@ def _unpublished(baseline: Path | None) -> list[Case]:
 
 @dataclass(frozen=True)
 class Ratio:
-    """A figure of one case divided by that of another case, round by round.
-
-    `reach` is the target, and `aim` is the more ambitious one. They are lower bounds for a rate, and upper bounds for
-    every other figure.
-    """
+    """A figure of one case divided by that of another case, round by round."""
 
     case: str
     against: str
-    reach: float | None = None
-    aim: float | None = None
     figure: str = "rate"
-
-    def is_within(self, ratio: float, bound: float) -> bool:
-        return ratio >= bound if self.figure == "rate" else ratio <= bound
 
 
 RATIOS: Final = (
-    Ratio("serve-moved", "postgrey-moved", reach=3.5, aim=5),
-    Ratio("serve-moved", "postgrey-moved", reach=0.5, aim=0.3, figure="p99_ms"),
-    Ratio("serve", "postgrey", reach=3.5, aim=5),
-    Ratio("serve", "postgrey", reach=0.5, aim=0.3, figure="p99_ms"),
-    Ratio("serve-11m", "serve", reach=0.75, aim=0.9),
-    Ratio("counter", "pysyncobj-counter", reach=1, aim=1.5),
-    Ratio("dict", "pysyncobj-dict", reach=0.75, aim=1.5),
-    Ratio("counter-bulk", "pysyncobj-counter-bulk", reach=4, aim=8),
-    Ratio("dict-bulk", "pysyncobj-dict-bulk", reach=4, aim=8),
-    Ratio("many", "hashicorp", reach=0.65, aim=1),
-    Ratio("worker-check", "redis-py-check", reach=0.9, aim=1.5),
-    Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
-    Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),
-    # The others have no target.
-    *(Ratio(ours, theirs) for curve in CURVES.values() for ours, theirs in curve.values() if ours != "serve"),
+    Ratio("serve-moved", "postgrey-moved"),
+    Ratio("serve-moved", "postgrey-moved", figure="p99_ms"),
+    Ratio("serve", "postgrey"),
+    Ratio("serve", "postgrey", figure="p99_ms"),
+    Ratio("serve-11m", "serve"),
+    Ratio("counter", "pysyncobj-counter"),
+    Ratio("dict", "pysyncobj-dict"),
+    Ratio("counter-bulk", "pysyncobj-counter-bulk"),
+    Ratio("dict-bulk", "pysyncobj-dict-bulk"),
+    Ratio("many", "hashicorp"),
+    Ratio("worker-check", "redis-py-check"),
+    Ratio("worker-threads", "redis-py-threads"),
+    Ratio("worker-get", "redis-py-get"),
+    *(Ratio(ours, theirs) for curve in (CURVE, SLOW_CURVE) for ours, theirs in curve.values() if ours != "serve"),
     Ratio("serve-cold", "postgrey-cold"),
     Ratio("serve-cold", "postgrey-cold", figure="p99_ms"),
     Ratio("serve-sustained", "postgrey-sustained"),
@@ -297,7 +282,6 @@ RATIOS: Final = (
     Ratio("many-11m", "many"),
     Ratio("serve-five", "serve"),
     Ratio("serve-plain", "serve"),
-    Ratio("many-defaults", "hashicorp"),
     Ratio("many-defaults", "many-plain"),
     *(Ratio(store, "submit-256") for store in ("valkey", "redis", "postgres", "etcd")),
     *(Ratio(name, BASE + name) for name in _WITH_TWIN),

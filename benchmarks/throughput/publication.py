@@ -3,70 +3,75 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results
-from benchmarks.throughput import cases, report
+from benchmarks.throughput import cases, report, summaries
 
+SAMPLES: Final = Path("benchmarks/samples.json")
+"""The file that keeps the published run."""
 PERFORMANCE_PAGE: Final = Path("docs/background/performance.md")
 END: Final = "<!-- End of the measured part. -->\n"
 
 
 @dataclass(frozen=True)
 class Section:
-    """A measured part of a page. All of its figures come from one run."""
+    """A measured part of a page."""
 
-    command: str
-    names: frozenset[str]
-    """The cases that it shows."""
     page: Path
-    samples: Path
-    """The file that keeps the published run."""
-    render: Callable[[Results], str] = report.table
+    title: str
+    names: tuple[str, ...]
+    """The cases that it shows. `render` gets only these, or the whole run if there are none."""
+    render: Callable[[Results], str]
 
     @property
     def begin(self) -> str:
         """The line of the page after which the section begins. It lasts until the next `END`."""
-        return f"<!-- `{self.command}` replaces what follows. -->\n"
+        return f"<!-- `./run bench --write` replaces what follows: {self.title}. -->\n"
+
+    def text(self, results: Results) -> str:
+        """Return what the section says about a run."""
+        return self.render(results.only(self.names or NAMES))
 
 
-def _names_in(*groups: str) -> frozenset[str]:
-    return frozenset(case.name for group in groups for case in cases.groups()[group])
-
-
-SUMMARY: Final = Section(
-    "./run bench --write",
-    frozenset({"many-defaults", "many-plain"}.union(*cases.CURVE.values(), *cases.SLOW_CURVE.values())),
-    PERFORMANCE_PAGE,
-    Path("benchmarks/summary.json"),
-    report.summary,
+HEADLINE: Final = Section(
+    Path("README.md"),
+    "the headline",
+    ("worker-1", "worker-defaults", "acheck", "many-defaults", "serve"),
+    summaries.headline,
 )
-SUSTAINED: Final = Section(
-    "./run bench sustained --write", _names_in("sustained"), PERFORMANCE_PAGE, Path("benchmarks/sustained.json")
+"""This is the only section that repeats figures of others."""
+SECTIONS: Final = (
+    HEADLINE,
+    Section(PERFORMANCE_PAGE, "postgrey", summaries.POSTGREY_CASES, summaries.beside_postgrey),
+    Section(
+        PERFORMANCE_PAGE,
+        "Python",
+        ("worker-1", "worker-defaults", "acheck", "many-defaults", "many-plain"),
+        summaries.calls,
+    ),
+    Section(PERFORMANCE_PAGE, "redis-py", ("worker-check", "redis-py-check"), summaries.beside_redis),
+    Section(PERFORMANCE_PAGE, "sizing", ("serve-random",), summaries.sizing),
+    Section(PERFORMANCE_PAGE, "failover", ("failover",), summaries.failover),
+    Section(PERFORMANCE_PAGE, "the machine", (), report.facts),
+    Section(
+        Path("benchmarks/RESULTS.md"),
+        "other systems",
+        ("hashicorp", "many", "valkey", "redis", "submit-256", "postgres", "etcd", "dict", "pysyncobj-dict"),
+        report.table,
+    ),
 )
-FULL_TABLE: Final = Section(
-    "./run bench all --write",
-    _names_in(*cases.HEADINGS) - _names_in("slow", "sustained"),
-    Path("benchmarks/RESULTS.md"),
-    Path("benchmarks/samples.json"),
-    report.table_with_targets,
-)
-SECTIONS: Final = (SUMMARY, SUSTAINED, FULL_TABLE)
-
-
-def sections_of(results: Results) -> tuple[Section, ...]:
-    """Return the sections in which a run would be published. A run that exceeds the two small ones replaces all."""
-    return next(((section,) for section in (SUMMARY, SUSTAINED) if results.rows.keys() <= section.names), SECTIONS)
+NAMES: Final = frozenset(name for section in SECTIONS for name in section.names)
+"""The cases of the published run."""
 
 
 def objections(results: Results) -> list[str]:
     """Return the reasons for which a run must not be published."""
-    rows = results.rows
-    names = {name for section in sections_of(results) for name in section.names}
-    published = [case for group in cases.groups().values() for case in group if case.name in names]
+    rows = results.only(NAMES).rows
+    published = [case for group in cases.groups().values() for case in group if case.name in NAMES]
     found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
     if missing := [case.name for case in published if case.name not in rows]:
         found.append(f"the run lacks {', '.join(missing)}")
@@ -84,9 +89,8 @@ def objections(results: Results) -> list[str]:
 
 def write(results: Results, root: Path = ROOT) -> None:
     """Publish a run in the checkout `root`: its samples and its tables."""
-    for section in sections_of(results):
-        shown = replace(results, rows={name: row for name, row in results.rows.items() if name in section.names})
-        shown.save(root / section.samples)
+    results.only(NAMES).save(root / SAMPLES)
+    for section in SECTIONS:
         before, after = (root / section.page).read_text().split(section.begin)
-        body = section.render(shown)
+        body = section.text(results)
         (root / section.page).write_text(f"{before}{section.begin}\n{body}\n\n{after[after.index(END) :]}")

@@ -1,4 +1,4 @@
-"""The tables of a run and the verdicts on its targets, in Markdown, for the terminal and for publication."""
+"""The table of a run, in Markdown, for the terminal and for publication."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from benchmarks.support.load import Sample
 from benchmarks.support.results import Results, Row
 from benchmarks.throughput import cases
-from benchmarks.throughput.cases import BASE, CURVE, CURVES, HEADINGS, RATIOS, Ratio
+from benchmarks.throughput.cases import BASE, HEADINGS, RATIOS, Ratio
 
 UNEVEN_FACTOR: Final = 2
 """The table gives the range of a case's rates if one round was this much faster than another."""
@@ -17,8 +17,9 @@ STALL_SECONDS: Final = 1.0
 """The table shows a caller's longest wait for an answer if it was this long."""
 
 _HEAD: Final = (
-    "| case | an answer waits for | in flight | seconds | per second | p99, ms | CPU, µs | written, kB | ratio |\n"
-    "|---|---|--:|--:|--:|--:|--:|--:|---|"
+    "| case | an answer waits for | in flight | seconds | per second | median, ms | p99, ms "
+    "| CPU, µs | written, kB | ratio |\n"
+    "|---|---|--:|--:|--:|--:|--:|--:|--:|---|"
 )
 _FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99"}
 
@@ -37,19 +38,20 @@ def progress(name: str, figure: str, sample: Sample) -> str:
     ).rstrip()
 
 
-def _spread(values: Sequence[float]) -> str:
+def spread(values: Sequence[float]) -> str:
     """Return the median, and the range if there are several values."""
     median = f"{statistics.median(values):.2f}"
     return median if len(values) == 1 else f"{median} ({min(values):.2f}-{max(values):.2f})"
 
 
-def _rounded(value: float) -> str:
+def rounded(value: float) -> str:
     """Return three significant digits, without an exponent."""
     return f"{float(f'{value:.3g}'):,.10g}"
 
 
-def _cells(*cells: object) -> str:
-    return f"| {' | '.join(map(str, cells))} |"
+def cells(*values: object) -> str:
+    """Return a line of a table."""
+    return f"| {' | '.join(map(str, values))} |"
 
 
 def _values(ratio: Ratio, rows: Mapping[str, Row]) -> list[float]:
@@ -57,12 +59,12 @@ def _values(ratio: Ratio, rows: Mapping[str, Row]) -> list[float]:
     return ours.ratios(rows[ratio.against], ratio.figure)
 
 
-def _quoted(ratio: Ratio, rows: Mapping[str, Row], rival: str = "") -> str:
+def quoted(ratio: Ratio, rows: Mapping[str, Row], rival: str = "") -> str:
     """Return a ratio as every table shows it: with the failed checks of both sides, because they distort it.
 
     `rival` is the name of the other side, for a table that has it in no other column.
     """
-    value = _spread(_values(ratio, rows))
+    value = spread(_values(ratio, rows))
     sides = (ratio.case, ratio.against)
     failures = [f"**(failed checks of `{name}`: {rows[name].errors})**" for name in sides if rows[name].errors]
     return " ".join([f"{value} of {rival}" if rival else value, *failures])
@@ -87,32 +89,11 @@ def _rival(ratio: Ratio, results: Results) -> str:
     return results.baseline if ratio.against.startswith(BASE) else f"`{ratio.against}`"
 
 
-def verdict(ratio: Ratio, bound: float | None, rows: Mapping[str, Row]) -> str:
-    """Say whether the median of a ratio is within a bound. A failed check on either side misses every bound."""
-    if bound is None:
-        return ""
-    has_failures = any(rows[name].errors for name in (ratio.case, ratio.against))
-    is_met = not has_failures and ratio.is_within(statistics.median(_values(ratio, rows)), bound)
-    return f"{'≥' if ratio.figure == 'rate' else '≤'} {bound:g} {'met' if is_met else '**missed**'}"
-
-
-def targets(results: Results) -> str:
-    """Return a table with the verdict on each target that the run has measured, or nothing without any."""
-    rows = results.rows
-    lines = ["| case | figure | measured | reach | aim |", "|---|---|--:|---|---|"]
-    for ratio in _measured(rows):
-        if ratio.reach is not None:
-            figure = f"{_FIGURES[ratio.figure]}, times {_rival(ratio, results)}"
-            verdicts = [verdict(ratio, bound, rows) for bound in (ratio.reach, ratio.aim)]
-            lines.append(_cells(f"`{ratio.case}`", figure, _quoted(ratio, rows), *verdicts))
-    return "\n".join(lines) if lines[2:] else ""
-
-
 def _ratios(name: str, results: Results) -> Iterable[str]:
     for ratio in _measured(results.rows):
         if ratio.case == name:
             figure = "" if ratio.figure == "rate" else f"{_FIGURES[ratio.figure]}: "
-            yield figure + _quoted(ratio, results.rows, _rival(ratio, results))
+            yield figure + quoted(ratio, results.rows, _rival(ratio, results))
 
 
 def _written(row: Row) -> str:
@@ -128,48 +109,58 @@ def _stalls(row: Row) -> Iterable[str]:
         yield f"**a caller stalled for {pause:.1f} s**"
     rates = row.values("rate")
     if max(rates) > UNEVEN_FACTOR * min(rates):
-        yield f"**rounds from {_rounded(min(rates))} to {_rounded(max(rates))} a second**"
+        yield f"**rounds from {rounded(min(rates))} to {rounded(max(rates))} a second**"
+
+
+def rate_and_latency(row: Row) -> list[str]:
+    """Return the answers per second, and the median and the p99 of their latency in milliseconds."""
+    return [rounded(statistics.median(row.values(figure))) for figure in _FIGURES]
+
+
+def warnings(row: Row) -> list[str]:
+    """Return what must be said wherever the figures of a row are shown."""
+    return [*_stalls(row), *_failures(row)]
+
+
+def _failures(row: Row) -> list[str]:
+    return [f"**{row.errors} failed**"] if row.errors else []
 
 
 def _line(name: str, results: Results) -> str:
     row = results.rows[name]
-    numbers = [""] * 4
+    numbers = [""] * 5
     if row.figure == "rate":
         numbers = [
-            _rounded(statistics.median(row.values("rate"))),
-            _rounded(statistics.median(row.values("p99_ms"))),
-            _rounded(row.median(lambda sample: 1e6 * sample.server_seconds / sample.checks)),
+            *rate_and_latency(row),
+            rounded(row.median(lambda sample: 1e6 * sample.server_seconds / sample.checks)),
             _written(row),
         ]
         findings = [*_ratios(name, results), *_stalls(row)]
         if turnovers := [each.expired / each.arrived for each in row.samples if each.arrived]:
-            findings.append(f"{_spread(turnovers)} expired for each new one")
+            findings.append(f"{spread(turnovers)} expired for each new one")
         if shares := [each.writing_share for each in row.samples if each.writing_share is not None]:
             findings.append(f"{100 * statistics.median(shares):.0f} % of the checks write a record")
     else:
-        findings = [f"a pause of {_spread(row.values(row.figure))} s"]
-    if row.errors:
-        findings.append(f"**{row.errors} failed**")
-    return _cells(
+        findings = [f"a pause of {spread(row.values(row.figure))} s"]
+    findings += _failures(row)
+    return cells(
         f"{row.label} (`{name}`)", row.stored, row.in_flight, f"{row.seconds:g}", *numbers, "<br>".join(findings)
     )
 
 
 def _sizes(rows: Mapping[str, Row]) -> Iterable[str]:
-    """Yield a sentence about the memory and one about the disk that a node takes, as far as the run has their cases."""
-    if "serve" in rows:
-        memory = rows["serve"].median(lambda sample: sample.memory_bytes / 1e6)
-        yield f"The largest node of `serve` had {memory:,.0f} MB of anonymous memory."
+    """Yield a sentence about the disk space that a node takes, if the run has its case."""
     if "many" in rows:
         triplets = rows["many"].median(lambda sample: sample.triplets)
         each = rows["many"].median(lambda sample: sample.table_bytes / sample.triplets)
         yield (
-            f"After `many`, a node's LMDB files had {each:,.0f} bytes for each of {_rounded(triplets)} triplets, "
+            f"After `many`, a node's LMDB files had {each:,.0f} bytes for each of {rounded(triplets)} triplets, "
             "with their indexes and free pages."
         )
 
 
-def _facts(results: Results) -> str:
+def facts(results: Results) -> str:
+    """Return two sentences that say how and where the run was made."""
     rounds = max(len(row.samples) for row in results.rows.values())
     kind = "medians of the rounds, with their ranges in brackets" if rounds > 1 else "single samples of unknown spread"
     return (
@@ -184,39 +175,6 @@ def table(results: Results) -> str:
     for group, members in cases.groups().items():
         names = [case.name for case in members if case.name in results.rows and not case.name.startswith(BASE)]
         if names:
-            lines.append(_cells(f"***{HEADINGS.get(group, 'Not published')}***", *[""] * 8))
+            lines.append(cells(f"***{HEADINGS.get(group, 'Other cases')}***", *[""] * 9))
             lines += [_line(name, results) for name in names]
-    return "\n".join([*lines, "", _facts(results), *_sizes(results.rows)])
-
-
-def table_with_targets(results: Results) -> str:
-    """Return the table of all cases, and below it the verdicts on their targets."""
-    return f"{table(results)}\n\n{targets(results)}"
-
-
-def summary(results: Results) -> str:
-    """Return the short table of rates and latencies by connections and disk, and a sentence about `check_many`."""
-    rows = results.rows
-
-    def median(name: str, figure: str = "rate") -> str:
-        return _rounded(statistics.median(rows[name].values(figure)))
-
-    def point(ours: str, theirs: str) -> list[str]:
-        sides = [f"{median(name)}<br>{median(name, 'p50_ms')} / {median(name, 'p99_ms')} ms" for name in (ours, theirs)]
-        return [*sides, _quoted(Ratio(ours, theirs), rows)]
-
-    head = [title for disk in CURVES for title in (f"`serve`,<br>{disk}", f"postgrey,<br>{disk}", "ratio")]
-    lines = [_cells("connections", *head), "|--:" * (1 + len(head)) + "|"]
-    for connections in CURVE:
-        lines.append(_cells(connections, *(cell for curve in CURVES.values() for cell in point(*curve[connections]))))
-    legend = (
-        "Each cell has the checks per second, and below them the median and the p99 of their latency.\n"
-        "A ratio is the rate of `serve` divided by that of postgrey."
-    )
-    lists = (
-        f"Inside a program, with {rows['many-defaults'].in_flight:,} mails in flight and on this disk, `check_many` "
-        f"answers **{median('many-defaults')} checks per second**,\n"
-        f"and {median('many-plain')} without the C extension. "
-        f"The extension's gain is a factor of {_quoted(Ratio('many-defaults', 'many-plain'), rows)}."
-    )
-    return "\n".join([*lines, "", legend, "", lists, "", _facts(results)])
+    return "\n".join([*lines, "", facts(results), *_sizes(results.rows)])

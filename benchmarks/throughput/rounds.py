@@ -74,7 +74,7 @@ def _sample(layout: Layout, window: Window, directory: Path) -> Sample:
             os.sync()  # The kernel would otherwise write the files of the set-up during the window.
         return peer.measure(window)
     except Exception:  # noqa: BLE001
-        # A server that ends or hangs misses its target, and the other cases are still measured.
+        # A server that ends or hangs fails its round, and the other cases are still measured.
         traceback.print_exc()
         return Sample(seconds=window.seconds, warm_up=window.warm_up, errors=Counter(["the round failed"]))
     finally:

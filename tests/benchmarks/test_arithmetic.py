@@ -6,6 +6,7 @@ The tests also cover which results may be published.
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -23,9 +24,9 @@ from benchmarks.support.latency import quantile
 from benchmarks.support.load import Sample, Window
 from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results, Row
-from benchmarks.throughput import publication, report, rounds
+from benchmarks.throughput import publication, report, rounds, summaries
 from benchmarks.throughput.cases import RATIOS, Ratio, groups
-from benchmarks.throughput.publication import FULL_TABLE, SECTIONS, SUMMARY, SUSTAINED, Section
+from benchmarks.throughput.publication import HEADLINE, NAMES, SAMPLES, SECTIONS, Section
 
 
 def sample(rate: float, p99_ms: float = 1.0, warm_up: float = 1, **more: Any) -> Sample:
@@ -36,14 +37,13 @@ def row(*samples: Sample) -> Row:
     return Row("label", 64, 20, "2 of 3 disks", "rate", [*samples])
 
 
-def whole_run(section: Section | None = None) -> Results:
-    """Return a run of the cases of a section, or else of all sections. Each case has the same two samples."""
+def whole_run() -> Results:
+    """Return a run of all cases. Each case has the same two samples."""
     samples = [sample(100, pause_seconds=pause, triplets=1000, table_bytes=500_000) for pause in (0.2, 0.4)]
     rows = {}
     for case in chain(*groups().values()):
-        if any(case.name in each.names for each in ([section] if section else SECTIONS)):
-            own = [replace(each, warm_up=case.warm_up) for each in samples]
-            rows[case.name] = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, own)
+        own = [replace(each, warm_up=case.warm_up) for each in samples]
+        rows[case.name] = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, own)
     return Results("abc", "two cores", 1, "release 0.2", rows)
 
 
@@ -110,37 +110,15 @@ def test_results_are_compared_only_if_measured_the_same_way(
     ours: tuple[int, int, int], theirs: tuple[int, int, int]
 ) -> None:
     results = whole_run()
-    for name, (warm_up, seconds, count) in {"many-11m": ours, "many": theirs}.items():
+    for name, (warm_up, seconds, count) in {"many": ours, "hashicorp": theirs}.items():
         samples = [sample(100, warm_up=warm_up, triplets=1)] * count
         results.rows[name] = replace(results.rows[name], seconds=seconds, samples=samples)
     is_alike = ours == theirs
-    assert ("of `many`" in report.table(results)) == is_alike
+    assert ("of `hashicorp`" in report.table(results)) == is_alike
     unequal = [objection for objection in publication.objections(results) if "the other side" in objection]
-    assert any("many-11m" in objection for objection in unequal) != is_alike
+    assert any("of many differ" in objection for objection in unequal) != is_alike
     with nullcontext() if is_alike else pytest.raises(ValueError, match="differ in their warm-up, seconds or rounds"):
-        results.rows["many-11m"].ratios(results.rows["many"], "rate")
-
-
-def test_full_benchmark_run_covers_every_performance_target() -> None:
-    verdicts = report.targets(whole_run()).splitlines()[2:]
-    assert len(verdicts) == len([ratio for ratio in RATIOS if ratio.reach])
-
-
-def test_report_marks_each_performance_target_as_met_or_missed() -> None:
-    rows = {
-        "serve": row(sample(400, 2), sample(90, 2), sample(9000, 2)),
-        "postgrey": row(sample(100, 5), sample(900, 5), sample(1000, 5)),
-    }
-    assert report.targets(Results("", "", 1, "", rows)).splitlines()[2:] == [
-        "| `serve` | rate, times `postgrey` | 4.00 (0.10-9.00) | ≥ 3.5 met | ≥ 5 **missed** |",
-        "| `serve` | p99, times `postgrey` | 0.40 (0.40-0.40) | ≤ 0.5 met | ≤ 0.3 **missed** |",
-    ]
-
-
-@pytest.mark.parametrize("failing", [sample(1, errors=Counter(["timeout"])), sample(0)])
-def test_target_is_reported_as_missed_if_the_baseline_fails(failing: Sample) -> None:
-    rows = {"a": row(sample(100)), "b": row(failing)}
-    assert report.verdict(Ratio("a", "b"), 2, rows) == "≥ 2 **missed**"
+        results.rows["many"].ratios(results.rows["hashicorp"], "rate")
 
 
 def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Path) -> None:
@@ -154,20 +132,22 @@ def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Pat
     assert Results.load(tmp_path / "results.json") == results
     theirs, ours = report.table(results).splitlines()[3:5]
     assert theirs.endswith("| **1 failed** |")
-    assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) of")
+    assert ours.startswith(
+        "| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | inf | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) of"
+    )
 
 
 def test_incomplete_benchmark_results_cannot_be_published() -> None:
     results = whole_run()
     assert publication.objections(results) == []
     results.rows["serve"].samples = [sample(1, warning="outdated")] * 2
-    results.rows["reads"].seconds = 3
+    results.rows["failover"].seconds = 3
     results.rows["redis"].samples = [sample(1), sample(0)]
     del results.rows["etcd"]
     assert publication.objections(results) == [
         "serve: outdated",
         "the run lacks etcd",
-        "--seconds has shortened reads",
+        "--seconds has shortened failover",
         "a round of redis has no answers",
     ]
 
@@ -202,55 +182,38 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.samples.stem)
-def test_documented_benchmark_figures_match_the_saved_samples(section: Section) -> None:
-    _, within, _ = split_page(ROOT, section)
-    assert within.strip() == section.render(Results.load(ROOT / section.samples))
+def test_documented_benchmark_figures_match_the_saved_samples() -> None:
+    saved = Results.load(ROOT / SAMPLES)
+    assert saved.rows.keys() == NAMES, "run: ./run bench --write"
+    for section in SECTIONS:
+        assert split_page(ROOT, section)[1].strip() == section.text(saved)
+    assert all(each.stored == whole_run().rows[name].stored for name, each in saved.rows.items())
 
 
-@pytest.mark.parametrize("section", [SUMMARY, SUSTAINED], ids=lambda section: section.samples.stem)
-def test_publishing_one_section_leaves_the_others_unchanged(checkout: Path, section: Section) -> None:
-    results = whole_run(section)
-    assert publication.objections(results) == []
-    publication.write(results, checkout)
-    before, _, after = split_page(ROOT, section)
-    assert split_page(checkout, section) == (before, f"\n{section.render(results)}\n\n", after)
-    assert split_page(checkout, FULL_TABLE) == split_page(ROOT, FULL_TABLE)
-    assert [*checkout.rglob("*.json")] == [checkout / section.samples]
-    assert Results.load(checkout / section.samples) == results
+def test_only_the_headline_repeats_figures() -> None:
+    names = [name for section in SECTIONS if section is not HEADLINE for name in section.names]
+    assert len(names) == len(set(names))
+    assert set(HEADLINE.names) <= set(names)
 
 
-def test_sustained_run_with_a_short_warm_up_is_not_published() -> None:
-    results = whole_run(SUSTAINED)
-    for each in results.rows.values():
-        each.samples = [sample(100, warm_up=1)]
-    assert publication.objections(results) == ["--warm-up has changed postgrey-sustained, serve-sustained"]
+def test_run_with_a_short_warm_up_is_not_published() -> None:
+    results = whole_run()
+    results.rows["failover"].samples = [sample(100, warm_up=0.1)] * 2
+    assert publication.objections(results) == ["--warm-up has changed failover"]
 
 
-def test_summary_with_a_missing_point_is_not_published() -> None:
-    results = whole_run(SUMMARY)
-    del results.rows["postgrey-1"]
-    assert publication.objections(results) == ["the run lacks postgrey-1"]
+def test_serve_and_postgrey_are_shown_side_by_side() -> None:
+    results = whole_run()
+    results.rows["serve-16"].samples = [sample(rate, 9, p50_ms=4) for rate in (400, 600)]
+    results.rows["postgrey-16"].samples = [sample(2000, 5, p50_ms=2)] * 2
+    line = "| 16 | as measured | 500<br>4 ms / 9 ms | 2,000<br>2 ms / 5 ms | 0.25 (0.20-0.30) |"
+    assert line in summaries.beside_postgrey(results).splitlines()
 
 
-def test_summary_shows_both_disks_side_by_side() -> None:
-    results = whole_run(SUMMARY)
-    results.rows["serve-4"].samples = [sample(rate, 9, p50_ms=4) for rate in (400, 600)]
-    results.rows["postgrey-4"].samples = [sample(2000, 5, p50_ms=2)] * 2
-    results.rows["serve-slow-4"].samples = [sample(450, 12, p50_ms=8)] * 2
-    results.rows["postgrey-slow-4"].samples = [sample(300, 15, p50_ms=13)] * 2
-    results.rows["many-plain"].samples = [sample(40), sample(50)]
-    text = report.summary(results)
-    fast = "500<br>4 / 9 ms | 2,000<br>2 / 5 ms | 0.25 (0.20-0.30)"
-    slow = "450<br>8 / 12 ms | 300<br>13 / 15 ms | 1.50 (1.50-1.50)"
-    assert f"\n| 4 | {fast} | {slow} |\n" in text
-    assert "a factor of 2.25 (2.00-2.50)." in text
-
-
-@pytest.mark.parametrize("render", [report.summary, report.table, report.targets])
+@pytest.mark.parametrize("render", [summaries.beside_postgrey, report.table])
 @pytest.mark.parametrize("failing", ["serve", "postgrey"])
 def test_every_table_reports_failed_checks_at_the_ratio(render: Callable[[Results], str], failing: str) -> None:
-    results = whole_run(SUMMARY)
+    results = whole_run()
     results.rows["serve"].samples = [sample(700), sample(700)]
     assert "failed" not in render(results)
     results.rows[failing].samples[0].errors = Counter(timeout=8)
@@ -258,28 +221,29 @@ def test_every_table_reports_failed_checks_at_the_ratio(render: Callable[[Result
     assert f"7.00 (7.00-7.00) **(failed checks of `{failing}`: 8)**" in text
 
 
-def test_published_table_shows_the_missed_targets() -> None:
-    assert "| ≥ 3.5 **missed** | ≥ 5 **missed** |" in FULL_TABLE.render(whole_run(FULL_TABLE))
+@pytest.mark.parametrize("section", [each for each in SECTIONS if each.names], ids=lambda section: section.title)
+def test_every_section_shows_the_failed_checks_of_each_of_its_cases(section: Section) -> None:
+    for name in section.names:
+        results = whole_run().only(section.names)
+        assert "failed" not in section.text(results)
+        results.rows[name].samples[0].errors = Counter(timeout=8)
+        assert "failed" in section.text(results)
 
 
-@pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.samples.stem)
-def test_saved_samples_have_the_cases_of_their_section_and_agree_on_their_durability(section: Section) -> None:
-    saved, expected = Results.load(ROOT / section.samples).rows, whole_run(section).rows
-    assert {name: saved[name].stored for name in saved} == {name: expected[name].stored for name in expected}
+def test_publishing_replaces_every_section_and_nothing_else(checkout: Path) -> None:
+    def prose(root: Path, page: Path) -> list[str]:
+        return re.split(r"(?s)<!-- `./run bench --write`.*?measured part. -->", (root / page).read_text())
 
-
-def test_publishing_a_full_run_replaces_every_section(checkout: Path) -> None:
-    publication.write(whole_run(), checkout)
+    results = whole_run()
+    publication.write(results, checkout)
+    assert Results.load(checkout / SAMPLES) == results.only(NAMES)
     for section in SECTIONS:
-        assert Results.load(checkout / section.samples) == whole_run(section)
-        assert "commit: abc," in split_page(checkout, section)[1]
-    before, table, after = split_page(checkout, FULL_TABLE)
-    assert (before, after) == split_page(ROOT, FULL_TABLE)[::2]
-    assert table.count("(`worker-check`)") == 1
-    assert "| 1.00 (1.00-1.00) of `serve` |" in table
-    assert "release 0.2" not in table
-    assert "| a pause of 0.30 (0.20-0.40) s |" in table
-    assert "500 bytes for each of 1,000 triplets" in table
+        assert split_page(checkout, section)[1].strip() == section.text(results)
+        assert prose(checkout, section.page) == prose(ROOT, section.page)
+    page = (checkout / publication.PERFORMANCE_PAGE).read_text()
+    assert "commit: abc," in page
+    assert "paused for 0.30 (0.20-0.40) seconds" in page
+    assert "500 bytes for each of 1,000 triplets" in (checkout / "benchmarks/RESULTS.md").read_text()
 
 
 def test_quantiles_are_computed_from_a_latency_histogram() -> None:

@@ -54,4 +54,4 @@ def test_released_options_and_cases_are_accepted(arguments: str) -> None:
 @pytest.mark.slow
 def test_published_samples_are_reported_from_their_released_path(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks", "--from", "benchmarks/samples.json", f"--directory={tmp_path}"]
-    assert "serve-moved" in subprocess.check_output(command, cwd=ROOT, text=True, timeout=60)
+    assert "(`serve`)" in subprocess.check_output(command, cwd=ROOT, text=True, timeout=60)

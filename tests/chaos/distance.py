@@ -3,7 +3,7 @@
 `./run chaos --distance` shows what a far leader costs a near host, and that the leadership leaves it. The host that
 founds the cluster, and leads it at first, is 40 ms from the two others in each direction.
 
-`./run chaos --distance --failover N` prints the table of failovers for docs/background/performance.md.
+`./run chaos --distance --failover N` prints a table of failovers.
 benchmarks/README.md has the method.
 """
 

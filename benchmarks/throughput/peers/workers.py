@@ -22,7 +22,7 @@ def _measure(servers: Servers, window: Window, client: str, call: str, threads: 
     load = Load(client, call, sockets, processes, threads, window.seconds, window.warm_up, str(window.mail))
     command = [sys.executable, "-m", "benchmarks.throughput.workers", json.dumps(vars(load))]
     program = Child("workers", command, servers.directory / "workers.log", pipes=True)
-    meter = Meter(window, servers.children)
+    meter = Meter(window, servers.children, servers.name_server)
     try:
         meter.follow([program])
     finally:
@@ -31,10 +31,11 @@ def _measure(servers: Servers, window: Window, client: str, call: str, threads: 
 
 
 class Workers(Served):
-    """`serve` without DNS, and with workers at all nodes. Each process has so many `threads`."""
+    """`serve` with workers at all nodes. Each process has so many `threads`. `defaults` leaves DNS switched on."""
 
-    def __init__(self, directory: Path, *, call: str, threads: int) -> None:
+    def __init__(self, directory: Path, *, call: str, threads: int, defaults: bool = False) -> None:
         super().__init__(directory)
+        self._has_defaults = defaults
         self._call = call
         self._threads = threads
 
@@ -42,7 +43,8 @@ class Workers(Served):
         return str(self.directory / f"{name}.sock")
 
     def _options(self, name: str) -> list[str]:
-        return ["--nameserver", "none", "--workers", self._socket(name)]
+        name_server = self._name_server_address if self._has_defaults else "none"
+        return ["--nameserver", name_server, "--workers", self._socket(name)]
 
     def measure(self, window: Window) -> Sample:
         self._client(NAMES[0]).config.set(KEY, VALUE)
