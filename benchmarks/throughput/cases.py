@@ -31,7 +31,7 @@ from benchmarks.throughput.peers.workers import RedisPy, Workers
 from benchmarks.throughput.rounds import Case, Layout
 
 BASE: Final = "base-"
-SECONDS: Final = 5
+SECONDS: Final = 4
 """A case is measured for this long in each round."""
 SUSTAINED_WARM_UP: Final = 45
 """The seconds of load that fill the DNS caches and the tables before a sustained case is measured."""

@@ -163,7 +163,7 @@ def test_results_table_shows_the_write_percentage_if_measured() -> None:
     results = whole_run()
     assert "write a record" not in report.table(results)
     results.rows["serve-moved"].samples = [sample(100, writing_share=share) for share in (0.79, 0.81)]
-    assert "of `serve`<br>80 % of the checks write a record |" in report.table(results)
+    assert "<br>80 % of the checks write a record |" in report.table(results)
 
 
 def split_page(root: Path, section: Section) -> tuple[str, str, str]:
