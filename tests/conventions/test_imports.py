@@ -24,6 +24,8 @@ PURE_MODULES = (
     "raftcluster.migration",
     "raftcluster.status",
     "raftcluster.internal.machines.machine_parts",
+    "raftcluster.internal.machines.backward_scan",
+    "raftcluster.internal.machines.history_limits",
     "raftcluster.internal.error_classes",
     "raftcluster.mail.trail",
 )
