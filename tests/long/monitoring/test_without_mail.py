@@ -78,7 +78,7 @@ def test_status_page_shows_only_members_and_alarms_when_mail_is_disabled(
         assert_accessible(page)
 
         page.goto(f"{web.url}#token=desk-616e6e.never.0")
-        expect(page.get_by_role("alert")).to_contain_text("is not for this page")
+        expect(page.get_by_role("alert")).to_contain_text("is for another page")
         assert MAIL_WORDS.findall(page.content()) == []
 
 
