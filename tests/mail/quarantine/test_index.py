@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster.internal.private import internals
 from raftcluster.mail.quarantine import store
 from raftcluster.mail.quarantine.ids import id_at
-from raftcluster.mail.quarantine.search import index, reading
+from raftcluster.mail.quarantine.search import index, reading, search
 from raftcluster.mail.quarantine.search.index import SearchIndex
+from raftcluster.mail.quarantine.search.matching import Terms
 from tests.support.held_messages import MemoryQuarantine
 
 
@@ -66,6 +68,26 @@ def test_indexed_search_reads_only_matching_messages(shelf: IndexedShelf) -> Non
     shelf.index.keep_up()
     assert shelf.opened == 0
     assert shelf.reads_for(ids[4], address="author4@") == 1
+
+
+@pytest.mark.parametrize("terms", [{}, {"sender": "author4@"}, {"subject": "topic 2"}, {"subject": "none"}])
+def test_search_oldest_first_walks_no_table_once_the_index_is_complete(
+    shelf: IndexedShelf, monkeypatch: pytest.MonkeyPatch, terms: dict[str, str]
+) -> None:
+    def oldest_first() -> list[str]:
+        wanted = Terms()._replace(**terms)
+        pages = [internals(shelf.quarantine).search_forward(wanted, "")]
+        while pages[-1].next:
+            pages.append(internals(shelf.quarantine).search_forward(wanted, pages[-1].next))
+        return [each.id for page in pages for each in page.messages]
+
+    shelf.fill()
+    monkeypatch.setattr(search, "_PAGE_BYTES", 1)
+    expected = shelf.found(**terms)[::-1]
+    assert oldest_first() == expected
+    shelf.index.keep_up()
+    monkeypatch.setattr(search, "read_states_after", lambda *_: pytest.fail("the table was walked"))
+    assert oldest_first() == expected
 
 
 def test_search_finds_mail_that_is_not_yet_indexed(shelf: IndexedShelf) -> None:

@@ -36,6 +36,7 @@ from raftcluster.mail.quarantine.search.matching import Terms, recipient_spellin
 from raftcluster.mail.quarantine.search.reading import (
     END,
     STATE_ROWS,
+    ForwardStep,
     MessageState,
     OpenMessage,
     SearchStep,
@@ -145,6 +146,16 @@ class SearchIndex(Background):
                 start = file.id_before(stop, _STEP_ENTRIES)
                 ids = file.fitting(terms, start, stop, _STEP_IDS)
                 return SearchStep(ids, ids[-1] if len(ids) == _STEP_IDS else start)
+        return None
+
+    def step_forward(self, terms: Terms, after: bytes) -> ForwardStep | None:
+        """Like `step`, for the messages after `after`."""
+        file = self._file
+        if file is not None and self._is_surveyed:
+            with self._discard_on_error(file):
+                last = file.id_after(after, _STEP_ENTRIES) or END
+                ids = file.fitting(terms, after + b"\0", last + b"\0", _STEP_IDS, ascending=True)
+                return ForwardStep(ids, ids[-1] if len(ids) == _STEP_IDS else last)
         return None
 
     def unfitting(self, terms: Terms, start: bytes, stop: bytes) -> set[bytes]:

@@ -88,8 +88,8 @@ class IndexFile:
         """Return the entries in [`start`, `stop`), by id. Raises `sqlite3.Error` if one is damaged."""
         return self._entries("id >= ? AND id < ?", (start, stop))
 
-    def fitting(self, terms: Terms, start: bytes, stop: bytes, limit: int) -> list[bytes]:
-        """Return up to `limit` ids in [`start`, `stop`) whose messages may match, in descending order."""
+    def fitting(self, terms: Terms, start: bytes, stop: bytes, limit: int, *, ascending: bool = False) -> list[bytes]:
+        """Return up to `limit` ids in [`start`, `stop`) whose messages may match, by default in descending order."""
         texts: dict[str, bytes] = {}
         conditions = ["id >= :start", "id < :stop", "captured >= :since", "captured < :before"]
         for name, condition in _CONDITIONS.items():
@@ -97,8 +97,9 @@ class IndexFile:
                 parameter = f"text{len(texts)}"
                 texts[parameter] = terms.fold(part).encode()
                 conditions.append(condition.format(text=parameter))
+        order = "ASC" if ascending else "DESC"
         return self._ids(
-            f"SELECT id FROM entries WHERE {' AND '.join(conditions)} ORDER BY id DESC LIMIT :limit",
+            f"SELECT id FROM entries WHERE {' AND '.join(conditions)} ORDER BY id {order} LIMIT :limit",
             {**texts, "start": start, "stop": stop, "since": terms.since, "before": terms.before, "limit": limit},
         )
 
@@ -112,6 +113,11 @@ class IndexFile:
         """Return the id that is `distance` entries before `stop`, or empty bytes if there are fewer entries."""
         ids = self._ids("SELECT id FROM entries WHERE id < ? ORDER BY id DESC LIMIT 1 OFFSET ?", (stop, distance - 1))
         return ids[0] if ids else b""
+
+    def id_after(self, start: bytes, distance: int) -> bytes | None:
+        """Return the id that is `distance` entries after `start`, or None if there are fewer entries."""
+        ids = self._ids("SELECT id FROM entries WHERE id > ? ORDER BY id LIMIT 1 OFFSET ?", (start, distance - 1))
+        return ids[0] if ids else None
 
     def unread(self, stop: bytes, limit: int) -> list[bytes]:
         """Return up to `limit` ids before `stop` of messages whose header was not read, in descending order."""

@@ -63,6 +63,15 @@ class SearchStep(NamedTuple):
     """The id at which the range starts. Empty if there is no older message."""
 
 
+class ForwardStep(NamedTuple):
+    """One step of a search that begins with the oldest message."""
+
+    ids: list[bytes]
+    """The candidates' ids, in ascending order."""
+    last: bytes
+    """The last id of the range. `END` if there is no newer message."""
+
+
 class Heading(NamedTuple):
     """The header fields by which a person recognizes a message."""
 

@@ -21,6 +21,7 @@ from raftcluster.mail.quarantine.results import summary_of
 from raftcluster.mail.quarantine.search.matching import Terms
 from raftcluster.mail.quarantine.search.reading import (
     END,
+    ForwardStep,
     Heading,
     MessageState,
     OpenMessage,
@@ -139,9 +140,15 @@ class Search:
 
     def _examine_forward(self, after: bytes) -> Iterator[bytes]:
         """Examine the messages after `after` in ascending order, yielding the id reached so far."""
-        while rows := read_states_after(self._host, after):
-            yield from self._consider_each(self._candidates(rows))
-            after, _ = rows[-1]
+        complete = self._index if self._index and self._index.catch_up() else None
+        while after != END:
+            step = complete.step_forward(self._terms, after) if complete else None
+            if step is None:
+                complete = None
+                rows = read_states_after(self._host, after)
+                step = ForwardStep(self._candidates(rows), rows[-1][0] if rows else END)
+            yield from self._consider_each(step.ids)
+            after = step.last
             yield after
 
     def _walk(self, stop: bytes) -> SearchStep:
