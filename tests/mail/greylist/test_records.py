@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import itertools
 import json
+import os
 import re
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -465,16 +466,27 @@ def test_import_reads_its_file_once_and_reports_progress(
     assert image(there) == image(host)
 
 
-def test_only_a_large_import_needs_a_temporary_folder(
-    host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("fault", ["missing", "full"])
+def test_large_import_needs_no_temporary_folder_unless_it_reads_a_pipe(
+    host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     add_records(host, greylist)
     path = write_export(tmp_path, greylist, "jsonl")
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
-    assert greylist.records.load(path)["joined"] == 31
-    monkeypatch.setattr(batch_spool, "MEMORY_BYTES", 100)
-    with pytest.raises(Refusal, match="temporary file"):
-        greylist.records.load(path)
+    monkeypatch.setattr(record_file, "BATCH_ROWS", 10)
+    monkeypatch.setattr(batch_spool, "MEMORY_BYTES", 2_000)
+    if fault == "missing":
+        monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    else:
+        monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: Path("/dev/full").open("w+b"))  # noqa: SIM115
+    there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
+    assert Greylist(there).records.load(path)["joined"] == 31
+    assert image(there) == image(host)
+
+    reading, writing = os.pipe()
+    os.write(writing, path.read_bytes())
+    os.close(writing)
+    with os.fdopen(reading), pytest.raises(Refusal, match="temporary folder"):
+        greylist.records.load(f"/dev/fd/{reading}")
 
 
 def test_interrupted_import_can_be_retried(

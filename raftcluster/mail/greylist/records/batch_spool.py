@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from tempfile import SpooledTemporaryFile
 from typing import Final, Self
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.errors import Refusal
 from raftcluster.internal.limits import MIB
 
 MEMORY_BYTES: Final = 32 * MIB
@@ -18,36 +17,41 @@ _LENGTH_BYTES: Final = 4
 
 
 class BatchSpool:
-    """A sequence of batches that is written once and then read. Raises `Refusal` if its temporary file fails."""
+    """A sequence of batches that is written once and then read.
+
+    It only saves time, so it drops all batches if the temporary folder is missing or full.
+    """
 
     def __init__(self) -> None:
         self.records = 0
+        """The number of records that were added, whether or not they were kept."""
+        self.has_all = True
         self._file = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with suppress(OSError):  # Closing repeats a write that has failed.
-            self._file.close()
+        self._close()
 
     def add(self, batch: list[list[Value]]) -> None:
-        packed = codec.pack(batch)
-        with _temporary_file():
-            self._file.write(len(packed).to_bytes(_LENGTH_BYTES) + packed)
         self.records += len(batch)
+        if not self.has_all:
+            return
+        packed = codec.pack(batch)
+        try:
+            self._file.write(len(packed).to_bytes(_LENGTH_BYTES) + packed)
+            self._file.flush()
+        except OSError:
+            self.has_all = False
+            self._close()
 
     def batches(self) -> Iterator[list[list[Value]]]:
-        with _temporary_file():
-            self._file.seek(0)
-            while length := self._file.read(_LENGTH_BYTES):
-                yield codec.unpack(self._file.read(int.from_bytes(length)))
+        """Yield the batches, provided that `has_all` is true. Raises `OSError`."""
+        self._file.seek(0)
+        while length := self._file.read(_LENGTH_BYTES):
+            yield codec.unpack(self._file.read(int.from_bytes(length)))
 
-
-@contextmanager
-def _temporary_file() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        text = f"the import's temporary file failed: {error.strerror or error}"
-        raise Refusal(text, subject="TMPDIR", remedy="set TMPDIR to a folder with room for half the export") from error
+    def _close(self) -> None:
+        with suppress(OSError):  # Closing repeats a write that has failed.
+            self._file.close()

@@ -23,6 +23,7 @@ import json
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import lru_cache, partial
 from hashlib import sha256
 from io import StringIO
@@ -137,15 +138,16 @@ def loaded(
 
     report = progress or (lambda text: None)
     # Nothing is merged before the whole file is checked. Keeping its batches is much cheaper than parsing it again.
-    with BatchSpool() as spool:
-        for batch in _batches(_read_path(path, here, on_fault)):
+    with _opened(path) as file, BatchSpool() as spool:
+        for batch in _batches(_read(file, here, on_fault)):
             spool.add(batch)
             report(f"{spool.records} records read")
         records = spool.records
         if warnings and not records:
             raise Rejected(warnings[0], subject=warnings[0].partition(":")[0], remedy="nothing was imported")
         why = [f"{records} records of {os.path.basename(path)}"[:200], author, reason]
-        counts = _put_batches(spool.batches(), put, why, lambda done: report(f"{done} of {records} records imported"))
+        batches = spool.batches() if spool.has_all else _read_again(file, here)
+        counts = _put_batches(batches, put, why, lambda done: report(f"{done} of {records} records imported"))
     if faults > FAULTS_NAMED:
         warnings.append(f"and {faults - FAULTS_NAMED} more lines")
     if not warnings:
@@ -254,15 +256,23 @@ def _lines(file: BinaryIO) -> Iterator[tuple[int, str]]:
             rest = ""
 
 
-def _read_path(
-    path: str | os.PathLike[str], here: dict[str, Value], on_fault: Callable[[Rejected], None]
-) -> Iterator[Row]:
+@contextmanager
+def _opened(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
     try:
         with open(path, "rb") as file:
-            yield from _read(file, here, on_fault)
+            yield file
     except OSError as error:
         text = f"{path}: {error.strerror or error}"
         raise Refusal(text, subject=os.fspath(path), remedy="specify a readable file") from error
+
+
+def _read_again(file: BinaryIO, here: dict[str, Value]) -> Iterator[list[list[Value]]]:
+    """Return the batches of a file whose faults have already been reported."""
+    if not file.seekable():
+        remedy = "import a file, or set TMPDIR to a folder with room for half the export"
+        raise Refusal("the temporary folder cannot hold the records of this pipe", subject="TMPDIR", remedy=remedy)
+    file.seek(0)
+    return _batches(_read(file, here, lambda _: None))
 
 
 def _read(file: BinaryIO, here: dict[str, Value], on_fault: Callable[[Rejected], None]) -> Iterator[Row]:
