@@ -265,6 +265,7 @@ class Config:
                 compared = self._compared(conditions)
                 await self._check_types(wanted, end)
                 upload_began = time.monotonic()
+                end = max(end, upload_began + steps.reserve_of(end - started))
                 sent = upload.replace_large(wanted, packed, len(codec.pack(compared)))
                 if deadline is None:
                     end += time.monotonic() - upload_began

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+import time
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -15,7 +17,7 @@ from raftcluster.config.rules import InvalidValue
 from raftcluster.internal.waiting import call_threads, steps
 from raftcluster.server.call_server import CallServer
 from raftcluster.testing import Cluster
-from tests.support.helpers import NEVER_SECONDS, eventually
+from tests.support.helpers import NEVER_SECONDS, PATIENCE_SECONDS, eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -71,6 +73,20 @@ def test_more_writes_than_slots_all_succeed(handle):
         return await asyncio.gather(*(handle.config.aset("flood", n) for n in range(3 * steps.WRITES_AT_ONCE)))
 
     assert len(set(asyncio.run(write()))) == 3 * steps.WRITES_AT_ONCE
+
+
+def test_write_succeeds_although_another_task_blocks_the_loop_past_its_deadline(cluster, monkeypatch):
+    config = cluster[0].config
+    blocked = []
+    clock = SimpleNamespace(monotonic=lambda: time.monotonic() + sum(blocked))
+    monkeypatch.setattr("raftcluster.config.api.time", clock)
+    monkeypatch.setattr(steps, "LEAST_SECONDS", PATIENCE_SECONDS)
+
+    async def write():
+        asyncio.get_running_loop().call_soon(blocked.append, 2 * PATIENCE_SECONDS)
+        return await config.aset("a/b", 1, deadline=PATIENCE_SECONDS)
+
+    assert asyncio.run(write()) == config.revision()
 
 
 def test_each_change_of_a_burst_becomes_an_event(cluster):

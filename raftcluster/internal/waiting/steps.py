@@ -35,6 +35,8 @@ That many make the cost of a commit small. Far more would make one log entry hol
 SMALL_ITEMS: Final = 64
 SMALL_LENGTH: Final = 8 * limits.KIB
 """Arguments with more items, or with more text and bytes in total, take too long to validate in an event loop."""
+LEAST_SECONDS: Final = 0.5
+"""Part of its deadline that a call keeps, however long other tasks block the event loop before it is submitted."""
 
 _is_blocking: Final[ContextVar[bool]] = ContextVar("raftcluster.is_blocking", default=False)
 
@@ -85,6 +87,11 @@ def need_thread() -> None:
     """Allow the following steps to block. Call this before the first command, since the call may start over."""
     if not _is_blocking.get():
         raise NeedsThread
+
+
+def reserve_of(deadline: float) -> float:
+    """Return the seconds that a call with this deadline has left, at least, once it has awaited a step."""
+    return 0.0 if _is_blocking.get() else min(deadline, LEAST_SECONDS)
 
 
 async def call(function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:

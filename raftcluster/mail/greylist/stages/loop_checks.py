@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.internal.waiting.aio import Mailbox
 from raftcluster.internal.waiting.call_threads import in_thread
+from raftcluster.internal.waiting.steps import LEAST_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.verdict import Verdict
@@ -23,8 +24,6 @@ GROUP_MAILS: Final = 128
 """Maximum number of calls in a group, so that the cluster has work while a busy loop is still making calls."""
 WATCH_SECONDS: Final = 0.05
 """Interval at which the loop looks for overdue groups. They share one timer, which is cheaper than one for each."""
-LEAST_SECONDS: Final = 0.5
-"""Part of its deadline that a group keeps, however long other tasks block the loop before it is submitted."""
 
 
 class GroupSteps(NamedTuple):
