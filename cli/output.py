@@ -49,15 +49,15 @@ def lines(texts: Iterable[str]) -> None:
 
 def for_stream(stream: TextIO | None, content: str | bytes) -> str | bytes:
     """Return `content` with its control characters escaped if the stream is a terminal, and otherwise unchanged."""
-    if stream is None or not _is_terminal(stream):
+    if stream is None or not is_terminal(stream):
         return content
     decoded = content.decode(stream.encoding, "backslashreplace") if isinstance(content, bytes) else content
     return _CONTROLS.sub(lambda found: _escaped(found[0]), decoded)
 
 
-def _is_terminal(stream: TextIO) -> bool:
-    # An application may have replaced the stream with an object that only has `write` and `flush`.
-    return hasattr(stream, "isatty") and stream.isatty()
+def is_terminal(stream: TextIO | None) -> bool:
+    """Return True if the stream is a terminal. A closed one is None, and an application's may lack `isatty`."""
+    return stream is not None and hasattr(stream, "isatty") and stream.isatty()
 
 
 def is_json() -> bool:
@@ -133,7 +133,7 @@ def numbered(heading: str, steps: Iterable[str]) -> str:
 def table(columns: Sequence[str], content: Sequence[Sequence[Cell]]) -> None:
     """Print a table, with numeric columns right-aligned. For one that is fetched in pages, see `listing`."""
     cells = list(zip(*content, strict=True)) or [()] * len(columns)
-    if len(content) > STYLED_ROWS or not _is_terminal(sys.stdout):
+    if len(content) > STYLED_ROWS or not is_terminal(sys.stdout):
         _plain_table(columns, cells)
         return
     try:  # Imported here, because it is slow to import.

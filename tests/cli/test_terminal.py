@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import re
+import subprocess
+import sys
 import tty
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, redirect_stderr, redirect_stdout, suppress
@@ -125,3 +127,10 @@ def test_blocking_work_shows_progress_only_on_a_terminal(node, monkeypatch):
     *before, result, _ = at_terminal(node, "config verify").splitlines()
     assert {re.sub(r"\d+", "N", line) for line in before} == {"verifying the history (N s)"}
     assert result.endswith("are intact")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["config verify", "greylist report"])
+def test_command_with_progress_works_without_standard_error(node, command):
+    line = [sys.executable, "-m", "raftcluster", "-C", str(node._directory.path), *command.split()]
+    assert subprocess.run(["sh", "-c", '"$@" 2>&-', "sh", *line], stdout=subprocess.DEVNULL).returncode == 0
