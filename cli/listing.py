@@ -6,7 +6,7 @@ A page is formatted column by column and written in one piece. Doing either for 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from raftcluster.cli import output
@@ -42,9 +42,12 @@ def as_json_array(pages: Iterable[Page]) -> None:
     output.echo("]" if has_begun else "[]")
 
 
-def as_table(columns: Sequence[str], pages: Iterable[Page], *, remark: str = "", if_empty: str = "") -> None:
+def as_table(
+    columns: Sequence[str], pages: Iterable[Page], *, foreign: Container[str] = (), remark: str = "", if_empty: str = ""
+) -> None:
     """Print the records as a table, with one column for each field in `columns`. The first rows set the widths.
 
+    `foreign` names the fields whose text comes from strangers, and must not be able to imitate a gap between columns.
     `remark` names a field that few records have. It comes last, and has a title only if one of the first rows has it.
     `if_empty` is printed instead of a table without rows.
     """
@@ -57,7 +60,7 @@ def as_table(columns: Sequence[str], pages: Iterable[Page], *, remark: str = "",
     if remark:
         columns = [*columns, remark]
         titles.append(remark if any(row[remark] for row in first) else "")
-    cells = _cells(columns, first)
+    cells = _cells(columns, foreign, first)
     if is_all:
         output.table(titles, list(zip(*cells, strict=True)))
         return
@@ -65,7 +68,7 @@ def as_table(columns: Sequence[str], pages: Iterable[Page], *, remark: str = "",
     output.lines([(layout % tuple(titles)).rstrip()])
     output.rows(layout, cells)
     for page in pages:
-        output.rows(layout, _cells(columns, page))
+        output.rows(layout, _cells(columns, foreign, page))
 
 
 def _first_rows(pages: Iterator[Page]) -> tuple[Page, bool]:
@@ -79,7 +82,10 @@ def _first_rows(pages: Iterator[Page]) -> tuple[Page, bool]:
     return first, True
 
 
-def _cells(columns: Sequence[str], page: Page) -> list[Sequence[output.Cell]]:
+def _cells(columns: Sequence[str], foreign: Container[str], page: Page) -> list[Sequence[output.Cell]]:
     """Return the cells of each column."""
     # Later rows may be wider than their columns, so alignment alone does not show where a cell ends.
-    return [output.separable(output.values(name, page)) for name in columns]
+    return [
+        output.separable(output.values(name, page)) if name in foreign else output.values(name, page)
+        for name in columns
+    ]

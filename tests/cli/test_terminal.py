@@ -103,6 +103,13 @@ def test_mail_log_output_escapes_spaces_that_look_like_column_separators(node, h
     assert ("\\x20" in line) == (helo != "one space")
 
 
+def test_spaces_are_escaped_in_a_sender_but_not_in_the_comment_of_an_entry(node):
+    node.greylist.lists.add("allow", "sender", "partner@example.net", comment="Asked for it.  See the ticket.")
+    node.greylist.check(client="203.0.113.7", sender="two  spaces@example.net", recipient="ben@example.org")
+    assert "Asked for it.  See the ticket." in run(node._directory.path, "greylist", "lists", "show").stdout
+    assert r"two\x20\x20spaces@example.net" in run(node._directory.path, "greylist", "list").stdout
+
+
 def test_commands_print_only_through_the_output_module():
     """The exceptions print control codes of their own, or escape each foreign text themselves."""
     direct = {path.name for path in (ROOT / "cli").glob("*.py") if "click.echo(" in path.read_text()}
