@@ -10,6 +10,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from raftcluster.cli import output
+from raftcluster.errors import RaftclusterError
 
 Page = Sequence[Mapping[str, Any]]
 
@@ -36,9 +37,14 @@ def as_json_lines(pages: Iterable[Page]) -> None:
 def as_json_array(pages: Iterable[Page]) -> None:
     """Print what `output.as_json` would print for a list of all records."""
     has_begun = False
-    for page in filter(None, pages):
-        output.echo((", " if has_begun else "[") + output.one_line(page)[1:-1], nl=False)
-        has_begun = True
+    try:
+        for page in filter(None, pages):
+            output.echo((", " if has_begun else "[") + output.one_line(page)[1:-1], nl=False)
+            has_begun = True
+    except RaftclusterError:
+        if has_begun:  # The error gets its own line. The array stays open, so that nobody takes it for the whole list.
+            output.echo()
+        raise
     output.echo("]" if has_begun else "[]")
 
 

@@ -8,6 +8,7 @@ from itertools import chain, product
 
 import pytest
 
+from raftcluster import NotRunning
 from raftcluster.cli import listing, output
 
 PAGE_SIZES = [[], [0], [1], [0, 2, 0, 1], [300] * 6]
@@ -66,6 +67,19 @@ def test_output_does_not_depend_on_the_pages(sizes: list[int], capsys: pytest.Ca
     PRINTERS["table"](pages)
     cells = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert cells == [["sender", "last"], *([row["sender"], "-"] for row in rows)]
+
+
+@pytest.mark.parametrize("printer", PRINTERS.values(), ids=PRINTERS)
+def test_interrupted_listing_leaves_the_error_a_line_of_its_own(
+    printer: Callable[..., None], capsys: pytest.CaptureFixture[str]
+) -> None:
+    def pages() -> Iterator[listing.Page]:
+        yield from make_pages([output.STYLED_ROWS + 1])
+        raise NotRunning("the node has stopped")
+
+    with pytest.raises(NotRunning):
+        printer(pages())
+    assert capsys.readouterr().out.endswith("\n")
 
 
 @pytest.mark.parametrize(("limit", "fetched"), [(1, 1), (3, 1), (4, 2), (100, 3), (None, 3)])
