@@ -7,7 +7,8 @@ from raftcluster.mail.greylist.machine.keys cimport key_of, network_of_packed, p
 cdef int ACCESS_LINE, ALIASED, CLIENT, HASHED, NULL_SENDER, REPEATED
 cdef bytes ATTEMPT, CORRESPONDENT, FORMER, SENDER, VOUCHED, ANY_NETWORK
 cdef list _BYTES
-cdef object _pack_head, _join_lines, packed_address, simple_sender, _RECIPIENTS
+cdef object _pack_head, _pack_length, _join_lines, packed_address, simple_sender
+cdef object _RECIPIENTS, _HOSTS, _SHAPES
 
 @cython.final
 cdef class CheckPacker:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from struct import Struct
 from typing import Final
 
 from raftcluster.mail.greylist.dns.nameservers import packed_address
@@ -45,6 +46,7 @@ _Host = tuple[bytes, bool]
 """The pool of a client's name, and whether that name has to wait for `access_line_delay`."""
 
 _pack_head = HEAD.pack
+_pack_length = Struct(">I").pack
 _join_lines = b"\n".join
 _NO_HOST: Final[_Host] = (b"", False)
 _BYTES = [number.to_bytes() for number in range(256)]
@@ -179,7 +181,7 @@ def derive_id(*parts: bytes) -> bytes:
     """Return the request id that stands for these parts."""
     packed = b""
     for part in parts:
-        packed += len(part).to_bytes(4) + part
+        packed += _pack_length(len(part)) + part
     return key_of(packed)
 
 

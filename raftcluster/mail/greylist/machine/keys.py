@@ -16,6 +16,8 @@ _new_hash = blake2b(digest_size=KEY_BYTES).copy  # Copying a hasher is cheaper t
 _join = b"".join
 _from_bytes = int.from_bytes
 _DECIMALS = [b"%d" % number for number in range(256)]  # A lookup is several times as fast as formatting.
+_AFTER_DOT = [b"." + each for each in _DECIMALS]
+_AFTER_SLASH = [b"/" + each for each in _DECIMALS]
 
 
 class _Lengths(dict[int, bytes]):
@@ -51,18 +53,13 @@ def network_of_packed(address: bytes, prefix4: int, prefix6: int) -> bytes:
         return _ipv6_network(_from_bytes(address), prefix6)
     number = _from_bytes(address)
     number = number >> 32 - prefix4 << 32 - prefix4
-    text = _DECIMALS
     return _join(
         (
-            text[number >> 24],
-            b".",
-            text[number >> 16 & 255],
-            b".",
-            text[number >> 8 & 255],
-            b".",
-            text[number & 255],
-            b"/",
-            text[prefix4],
+            _DECIMALS[number >> 24],
+            _AFTER_DOT[number >> 16 & 255],
+            _AFTER_DOT[number >> 8 & 255],
+            _AFTER_DOT[number & 255],
+            _AFTER_SLASH[prefix4],
         )
     )
 
