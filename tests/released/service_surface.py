@@ -10,6 +10,7 @@ import json
 import os
 import socket
 from collections.abc import Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -124,7 +125,8 @@ def _arguments(node: Node) -> Iterator[tuple[str, list[str]]]:
     for name, (call, owner) in offered_calls(node).items():
         if name in OUTSIDE_THE_TABLE:
             continue
-        method = call.api if name == "status.watch" else call.method(owner)  # The socket itself executes that one.
+        # The socket itself executes `status.watch`, by a function that takes the node first.
+        method = partial(call.api, node) if name == "status.watch" else call.method(owner)
         parameters = dict(inspect.signature(method).parameters)
         if call.api is not None and any(each.kind == each.VAR_KEYWORD for each in parameters.values()):
             parameters = {**inspect.signature(call.api).parameters, **parameters}  # The node passes the others on.
