@@ -3,6 +3,7 @@
 import os
 import runpy
 import shutil
+import sysconfig
 import tomllib
 from pathlib import Path
 
@@ -11,6 +12,8 @@ from setuptools.command.build_ext import build_ext
 from setuptools.errors import CompileError
 
 NAME = "raftcluster.native.extension"
+SOURCE_FOLDER = Path("raftcluster/native")
+FOR_THIS_PYTHON = SOURCE_FOLDER / f"extension{sysconfig.get_config_var('EXT_SUFFIX')}"
 IS_WANTED = os.environ.get("RAFTCLUSTER_BUILD") != "no"  # ./run says no when it has built these sources already.
 SOURCES = runpy.run_path("raftcluster/native/sources.py")
 
@@ -58,23 +61,36 @@ def translate(folder: Path) -> list[str]:
 
 
 class BuildExtension(build_ext):
-    """Compiles all modules into one file, which every Python finds."""
+    """Compiles all modules into one file, once for every Python from 3.11 on, and once for the one that is running.
+
+    The first build uses the stable ABI, so that wheels and artefacts serve hosts with any Python. The second may inline
+    Python's C API, which makes long lists of checks a seventh faster. Python prefers it by its name.
+    """
 
     def get_ext_filename(self, fullname: str) -> str:
         return f"{fullname.replace('.', os.sep)}.abi3.so"  # From 3.15 on, the default name includes the platform.
 
     def build_extension(self, ext: Extension) -> None:
-        for folder in (Path("raftcluster/native"), Path(self.build_lib, "raftcluster/native")):
+        for folder in (SOURCE_FOLDER, self.build_lib / SOURCE_FOLDER):
             for former in folder.glob("extension.*-*.so"):  # Python would prefer it to this build.
                 former.unlink()
         ext.sources = translate(Path(self.build_temp, "cython"))
         super().build_extension(ext)
+        objects = self.compiler.compile(
+            ext.sources, f"{self.build_temp}/this-python", extra_postargs=ext.extra_compile_args
+        )
+        self.compiler.link_shared_object(objects, str(self.build_lib / FOR_THIS_PYTHON))
+
+    def copy_extensions_to_source(self) -> None:
+        super().copy_extensions_to_source()
+        if (built := self.build_lib / FOR_THIS_PYTHON).exists():
+            shutil.copy(built, FOR_THIS_PYTHON)
 
 
 extension = Extension(
     NAME,
     [],
-    define_macros=[("Py_LIMITED_API", "0x030B0000")],  # One build serves Python 3.11 and every later version.
+    define_macros=[("Py_LIMITED_API", "0x030B0000")],
     py_limited_api=True,
     extra_compile_args=["-g0", "-fno-plt", "-Wno-unused-const-variable", "-Werror=implicit-function-declaration"],
     optional=True,
