@@ -24,7 +24,7 @@ from typing import Final
 
 from raftcluster import native
 from raftcluster.errors import Refusal
-from raftcluster.hosts.installation.artefact import EXTENSION_FILE, PACKAGE, USE_PREBUILT
+from raftcluster.hosts.installation.artefact import PACKAGE, USE_PREBUILT
 from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.internal.version import VERSION
 
@@ -95,7 +95,8 @@ def _program_files() -> dict[str, Path]:
     }
     # The sources may have changed since the import, and the target host gets no `.pxd` files to compare.
     if native.EXTENSION is not None and native.is_up_to_date(native.EXTENSION):
-        files[EXTENSION_FILE] = Path(native.EXTENSION.__file__)
+        builds = Path(native.EXTENSION.__file__).parent.glob("extension.*.so")
+        files |= {f"{PACKAGE}/native/{each.name}": each for each in builds}
     return files
 
 

@@ -142,6 +142,13 @@ def test_wheel_built_from_a_checkout_ignores_stale_installed_metadata(site, tmp_
         assert "spftrace" in [Requirement(each).name for each in packed.requires]
 
 
+def test_wheel_has_each_build_of_the_c_extension_under_its_own_name(tmp_path):
+    with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
+        packed = {Path(name).name: wheel.read(name) for name in wheel.namelist() if name.endswith(".so")}
+    builds = Path(native.__file__).parent.glob("*.so") if native.EXTENSION else ()
+    assert packed == {each.name: each.read_bytes() for each in builds}
+
+
 def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch):
     def has_extension():
         with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
