@@ -54,6 +54,7 @@ BRANCHES = Path(__file__).with_name("branches.json")
 MODULES = (
     "raftcluster.config.",
     "raftcluster.consensus.operations",
+    "raftcluster.internal.machines.history_limits",
     "raftcluster.internal.machines.machine_parts",
     "raftcluster.leases.",
     "raftcluster.mail.",

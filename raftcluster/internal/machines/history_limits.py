@@ -25,9 +25,8 @@ def is_outdated(length: int, age: int) -> bool:
 
     This is the rule under safe defaults. Without them, the age does not matter.
     """
-    if length <= limits.HISTORY_REVISIONS:
-        return False
-    return age >= 1000 * limits.HISTORY_SECONDS or length > limits.HISTORY_BURST
+    is_recent = age < 1000 * limits.HISTORY_SECONDS
+    return length > limits.HISTORY_REVISIONS and (length > limits.HISTORY_BURST or not is_recent)
 
 
 def trim_trail(tables: Tables, table: str, newest: int, time: int, time_of: Callable[[bytes], int]) -> None:
