@@ -14,11 +14,12 @@ from raftcluster.codec import pack, unpack
 from raftcluster.internal import limits
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
+from raftcluster.internal.machines.key_ranges import GAP_ROWS
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.machines.row_index import Index, row_index
 from raftcluster.machine import Tables
 from raftcluster.objects.expiries import ExpiryIndex
-from raftcluster.objects.gaps import GAP_ROWS, Gaps
+from raftcluster.objects.gaps import Gaps
 from raftcluster.objects.keys import decode_key
 from raftcluster.objects.row_format import (
     AFTER_LASTING_ROWS,
@@ -124,7 +125,10 @@ class ObjectRows:
         gaps = self._gaps()
         page: list[tuple[bytes, bytes]] = []
         while True:
-            first, end = (gaps.last_stretch if reverse else gaps.first_stretch)(start, stop) if gaps else (start, stop)
+            first, end = start, stop
+            if gaps:
+                first, gap = gaps.last_stretch(stop) if reverse else gaps.first_stretch(start)
+                first, end = max(first, start), stop if gap is None else min(gap, stop)
             if first >= end:
                 return page, None
             if reverse:

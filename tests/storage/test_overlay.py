@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule, run_state_machine_as_test
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.storage.overlay import GAP_ROWS, Overlay, TableWriter
+from raftcluster.internal.machines.key_ranges import GAP_ROWS
+from raftcluster.storage import overlay as overlay_module
+from raftcluster.storage.overlay import Overlay, TableWriter
 from raftcluster.storage.ports import Row, size_of
 from tests.support.memory_storage import MemoryDisk, MemoryTables
 
@@ -171,6 +173,14 @@ OverlayAgainstModel.TestCase.settings = settings(max_examples=80, stateful_step_
 TestOverlayAgainstModel = pytest.mark.slow(OverlayAgainstModel.TestCase)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("most_gaps", [2, overlay_module.MOST_GAPS])
+def test_reads_match_the_model_when_every_removed_row_makes_a_gap(monkeypatch, most_gaps):
+    monkeypatch.setattr(overlay_module, "GAP_ROWS", 1)
+    monkeypatch.setattr(overlay_module, "MOST_GAPS", most_gaps)
+    run_state_machine_as_test(OverlayAgainstModel, settings=OverlayAgainstModel.TestCase.settings)
+
+
 def new_overlay() -> tuple[MemoryTables, Overlay, TableWriter]:
     store = MemoryTables(MemoryDisk(), auto=True)
     overlay = Overlay(store)
@@ -293,6 +303,36 @@ def test_forward_scans_do_not_reread_deleted_rows() -> None:
     # A new row within the deleted range must not be skipped.
     view.put("t", b"0500", b"again")
     assert view.scan("t", limit=1) == [(b"0500", b"again")]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("kept", ["none", "first", "written again"])
+def test_queues_that_share_a_table_pass_over_removed_rows_once(monkeypatch, reverse, kept):
+    _, _, view = new_overlay()
+    queues = {name: [name + b"%03d" % number for number in range(200)] for name in (b"a", b"b", b"c")}
+    for keys in queues.values():
+        if reverse:
+            keys.reverse()
+        for key in keys:
+            view.put("t", key, b"")
+        for key in keys[kept == "first" : -4]:
+            view.delete("t", key)
+
+    def heads():
+        scan = view.scan_back if reverse else view.scan
+        return [[key for key, _ in scan("t", name, name + b"z", 4)] for name in queues]
+
+    heads()
+    if kept == "written again":
+        for keys in queues.values():
+            view.put("t", keys[100], b"")
+    examined = []
+    value = overlay_module._Layers.value
+    monkeypatch.setattr(overlay_module._Layers, "value", lambda layers, key: examined.append(key) or value(layers, key))
+
+    front = {"none": slice(0), "first": slice(1), "written again": slice(100, 101)}[kept]
+    assert heads() == [(keys[front] + keys[-4:])[:4] for keys in queues.values()]
+    assert len(examined) == 4 * len(queues)
 
 
 @pytest.mark.slow
