@@ -34,6 +34,8 @@ needs `end_of_prefix` instead.
 
 _FLOAT: Final = Struct(">d")
 _NUMBER: Final = Struct(">QH")
+_SMALL_NUMBER: Final = Struct(">cdH")
+_LARGEST_EXACT_INT: Final = 1 << 53
 _SIGN_BIT: Final = 1 << 63
 _ALL_BITS: Final = (1 << 64) - 1
 _LARGEST_INT: Final = (1 << 64) - 1
@@ -120,6 +122,9 @@ def _unescape(escaped: bytes) -> bytes:
 
 def _encode_basic_item(item: object) -> bytes:
     """Encode a number, or a string inside a tuple."""
+    if (type(item) is int or type(item) is float) and 0 <= item <= _LARGEST_EXACT_INT:
+        # Fast path for ids and times. Negation flips the sign bit, and the distance is 0.
+        return _SMALL_NUMBER.pack(b"n", -(item + 0.0), _DISTANCE_OFFSET)
     if isinstance(item, str):
         return b"s" + _escape(item.encode())
     if not isinstance(item, int | float):

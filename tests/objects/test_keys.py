@@ -219,3 +219,16 @@ def test_unsupported_key_type_is_rejected_at_class_definition(annotation):
             rows = Table(int, key=annotation)
 
     assert "UUID, datetime, date, an enum" in caught.value.remedy
+
+
+class Int(int): ...
+
+
+class Float(float): ...
+
+
+@pytest.mark.slow
+@given(st.integers(-(2**63), 2**63) | st.integers(2**53 - 2, 2**53 + 2) | st.floats(allow_nan=False) | st.just(-0.0))
+def test_fast_path_encodes_a_number_like_the_general_one(number):
+    of_subclass = Int(number) if isinstance(number, int) else Float(number)
+    assert encode_basic_key(number) == encode_basic_key(of_subclass)
