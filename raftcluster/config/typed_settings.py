@@ -364,7 +364,7 @@ async def read_schemas_of(host: Host, keys: Sequence[str]) -> list[Schema | None
         return page
 
     while len(found) < len(keys):
-        found += await steps.query(host, NAME, read)
+        found += await steps.look_up(host, NAME, read)
     return found
 
 

@@ -68,6 +68,28 @@ def test_small_write_needs_no_thread(handle, on_threads, name):
     assert on_threads == []
 
 
+def test_look_up_runs_on_the_calling_thread_unless_the_tick_thread_is_busy(cluster):
+    runtime = cluster[0]._runtime
+
+    @steps.stepwise
+    async def reading_thread():
+        return await steps.look_up(runtime, "config", lambda tables, now: threading.get_ident())
+
+    eventually(lambda: reading_thread() == threading.get_ident())
+    assert runtime.call(lambda replica: reading_thread(), deadline=NEVER_SECONDS) != threading.get_ident()
+
+
+def test_check_sees_changes_of_the_lists_while_the_indexer_rests(monkeypatch):
+    monkeypatch.setattr("raftcluster.mail.greylist.lists.indexer.SHORTEST_REST_SECONDS", NEVER_SECONDS)
+    with Cluster(1, replay=False) as cluster:
+        greylist = cluster[0].greylist
+        for sender in ("anna@example.net", "berta@example.net", "carla@example.net"):
+            greylist.lists.add("allow", "sender", sender)
+            assert greylist.check("192.0.2.1", sender, "me@example.org").reason == "allowed"
+            greylist.lists.remove("allow", "sender", sender)
+            assert greylist.check("192.0.2.1", sender, "me@example.org").reason != "allowed"
+
+
 def test_more_writes_than_slots_all_succeed(handle):
     async def write():
         return await asyncio.gather(*(handle.config.aset("flood", n) for n in range(3 * steps.WRITES_AT_ONCE)))

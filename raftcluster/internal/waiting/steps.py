@@ -116,3 +116,13 @@ async def query(host: Host, machine: str, read: Callable[[ReadTables, int], T], 
     if _is_blocking.get():
         return host.query(machine, read, **options)
     return await host.aquery(machine, read, **options)
+
+
+async def look_up(host: Host, machine: str, read: Callable[[ReadTables, int], T]) -> T:
+    """Like a local `query`, for a `read` that only gets a few rows by their keys, and has no side effect.
+
+    While the tick thread sleeps, the read runs on the calling thread. That spares a change a round trip to that thread.
+    """
+    try_query = getattr(host, "try_query", None)  # Only a host with a tick thread has it.
+    found: tuple[T] | None = try_query(machine, read, None) if try_query else None
+    return await query(host, machine, read) if found is None else found[0]

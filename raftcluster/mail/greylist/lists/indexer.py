@@ -3,7 +3,8 @@
 Indexing the largest lists takes about a second, and compiling their regular expressions takes more than ten. The work
 is therefore divided as follows:
 
-1. The indexer's thread builds a new index after each change, whether or not there are checks.
+1. The indexer's thread builds a new index after a change, whether or not there are checks. It then rests, so that a
+   series of changes shares its builds.
 2. A check that finds the index stale rebuilds it inline if that is cheap: if the files are small, or have not
    changed. Otherwise it waits briefly for the thread, and then continues with the previous index.
 3. A call that changes the lists builds the index before it returns, unless that is cheap enough to leave to a check.
@@ -65,6 +66,8 @@ THREAD_SHARE: Final = 0.25
 The actual fraction may be higher, because the thread never pauses for more than `LONGEST_REST_SECONDS`.
 """
 LONGEST_REST_SECONDS: Final = 1.0
+SHORTEST_REST_SECONDS: Final = 0.1
+"""Pause after even the cheapest build, which also has the tick thread read all entries."""
 
 NOT_READY: Final = ListIndex((), 0)
 """Sentinel returned instead of an outdated index. No verdict may be based on it."""
@@ -245,7 +248,8 @@ class ListIndexer(Background):
         began = time.thread_time()
         with reading_own_state():
             self._update(limits.CALL_SECONDS, is_brief=False, is_ahead=True)
-        self._closed.wait(rest_after(time.thread_time() - began, THREAD_SHARE, LONGEST_REST_SECONDS))
+        rest = rest_after(time.thread_time() - began, THREAD_SHARE, LONGEST_REST_SECONDS)
+        self._closed.wait(max(rest, SHORTEST_REST_SECONDS))
         return UNTIL_WOKEN
 
     def _update(self, deadline: float, *, is_brief: bool, is_ahead: bool = False) -> None:
