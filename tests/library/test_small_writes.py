@@ -85,9 +85,9 @@ def test_check_sees_changes_of_the_lists_while_the_indexer_rests(monkeypatch):
         greylist = cluster[0].greylist
         for sender in ("anna@example.net", "berta@example.net", "carla@example.net"):
             greylist.lists.add("allow", "sender", sender)
-            assert greylist.check("192.0.2.1", sender, "me@example.org").reason == "allowed"
+            assert greylist.check(client="192.0.2.1", sender=sender, recipient="me@example.org").reason == "allowed"
             greylist.lists.remove("allow", "sender", sender)
-            assert greylist.check("192.0.2.1", sender, "me@example.org").reason != "allowed"
+            assert greylist.check(client="192.0.2.1", sender=sender, recipient="me@example.org").reason != "allowed"
 
 
 def test_more_writes_than_slots_all_succeed(handle):
