@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -20,14 +21,14 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
-def add_observer(cluster: Cluster, folder: Path, name: str) -> Node:
+def add_observer(cluster: Cluster, folder: Path, name: str, **settings: Any) -> Node:
     """Let a host join as an observer, and start its node. The caller closes it."""
     first = cluster.nodes[0]
     token = first.members.invite(name, observer=True, author="anna")
     listen = ("127.0.0.1", free_ports(1)[0])
     address = tuple(first._facts["listen"])
     join_with_retries(folder / name, address=address, token=str(token), node=name, listen=listen, machines=[Counter()])
-    return Node.open(folder / name, machines=[Counter()], ready_seconds=SECONDS, nameservers="none")
+    return Node.open(folder / name, machines=[Counter()], ready_seconds=SECONDS, nameservers="none", **settings)
 
 
 def counter_value(node: Node) -> int:
@@ -82,6 +83,25 @@ def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) 
         assert sampler.sample().failed_streams == {}
         assert set_role_with_retries(first, "web1", "voter") == "voter"
         eventually(lambda: web.id in sampler.sample().failed_streams)
+
+
+@pytest.mark.parametrize("holds_mail", [False, True])
+@pytest.mark.parametrize("role", ["observer", "arbiter"])
+def test_closed_port_of_an_observer_or_arbiter_is_a_fault_only_if_it_holds_mail(
+    tmp_path: Path, role: str, holds_mail: bool
+) -> None:
+    settings = {"quarantine": holds_mail, "arbiter": role == "arbiter"}
+    with (
+        Cluster(tmp_path, 1, lambda: [Counter()], mail=True) as cluster,
+        add_observer(cluster, tmp_path, "web1", **settings) as web,
+    ):
+        first = cluster.nodes[0]
+        sampler = first._monitor._sampler
+        if role == "arbiter":
+            set_role_with_retries(first, "web1", "voter")
+        first.members.move("web1", "127.0.0.1", free_ports(1)[0])
+        eventually(lambda: sampler.try_stream(web.id) or web.id in sampler._mesh.failed_streams())
+        assert (web.id in sampler.sample().failed_streams) == holds_mail
 
 
 def test_sole_voter_can_swap_roles_with_an_observer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -95,6 +95,14 @@ def test_link_alarm_ignores_broken_links_between_observers(
     assert simulation.run(25) == ["+observers-link-down"]
 
 
+@pytest.mark.slow
+def test_observer_that_cannot_fetch_mail_from_another_raises_an_alarm(simulation: ObserverAlarmSimulation) -> None:
+    simulation.faults = {"app1": {"failed_streams": {"app2": "app2 at app2:9777: timed out"}}}
+    assert simulation.run(25) == ["+observers-link-down"]
+    simulation.faults = {}
+    assert simulation.run(10) == ["-observers-link-down"]
+
+
 def test_quorum_alarm_ignores_observers(simulation: ObserverAlarmSimulation) -> None:
     simulation.up -= {"mx2", "mx3", "app7"}
     assert simulation.run(14) == ["+member-down mx2", "+member-down mx3", "+no-quorum", "+observers-down"]

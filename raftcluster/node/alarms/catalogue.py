@@ -272,8 +272,8 @@ _NETWORK: Final = (
             * They have no link, although a third member reaches both.
             * They have a link, but one of them cannot open an additional connection, as for held mail, a snapshot or a
               status. The text names the address and the port that it dials, the addresses from which it does so, and
-              the error. Connections to an arbiter or an observer do not count, because it may be [behind
-              NAT](../cluster/install.md#without-a-forwarded-port).
+              the error. Connections to an arbiter or an observer count only if it runs the quarantine, because it may
+              otherwise be [behind NAT](../cluster/install.md#without-a-forwarded-port).
             """,
         remedy="""
             Check the network and the firewalls on the path that the alarm names. If the node's own firewall on the
