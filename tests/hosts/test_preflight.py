@@ -325,6 +325,19 @@ def test_port_check_fails_if_another_program_uses_the_port(foreign: int) -> None
     assert f"ss -ltnp 'sport = :{foreign}'" in found.remedy
 
 
+@pytest.mark.slow
+def test_port_taken_on_loopback_fails_only_the_check_of_its_own_host(foreign: int) -> None:
+    """The program may be a standalone node. It listens on 127.0.0.1, and so connections to 127.0.0.2 are refused."""
+    (free,) = free_ports(1)
+    found = [candidate("127.0.0.2", "127.0.0.2", port=foreign), candidate("127.0.0.3", "127.0.0.3", port=free)]
+    facts = FIT | {"now": f"{time.time():.9f}", "pythons": PYTHONS}
+    shells = {each.name: LocalPorts(each.name, facts | {"machine": each.name}) for each in found}
+    checked = check(found, lambda each: shells[each.name], None, directory="/d", product="p")
+    report = examine(checked, lambda each: shells[each.name], None, login=Login(), directory="/d")
+    failed = [(each.host, each.said) for each in report.failed if each.check in (Check.INWARD, Check.OUTWARD)]
+    assert failed == [("127.0.0.2", f"a program is already listening on TCP port {foreign}")]
+
+
 class LocalPorts(ScriptedShell):
     """A scripted host that runs the port tests on this host."""
 

@@ -142,6 +142,7 @@ def examine(
     """
     ports = connect_all(_port_hosts(checked.hosts, shell, here, port))
     ports = _excusing_leftover_tables(ports, checked.hosts)
+    ports = _excusing_taken_ports(ports, checked.hosts)
     with ThreadPool(WORKERS, "raftcluster-preflight") as pool:
         keys = list(pool.map(lambda each: _presented_keys(each, login), checked.hosts))
     own = {each.name: list(host_findings(each, directory, checked)) for each in checked.hosts}
@@ -405,6 +406,20 @@ def _excusing_leftover_tables(ports: PortResults, hosts: Sequence[CheckedHost]) 
     return replace(ports, reached=reached, closed=ports.closed | closed)
 
 
+def _excusing_taken_ports(ports: PortResults, hosts: Sequence[CheckedHost]) -> PortResults:
+    """Return `ports` with the connections to a host whose port another program holds counted as untried.
+
+    That program may listen only on loopback, or have firewall rules of its own, so a failed connection says nothing
+    about the network. The host's own check reports the port.
+    """
+    closed = {host.name: "its port is in use" for host in hosts if host.name in ports.taken and host.node is None}
+    reached = {
+        (caller, target): Reach.UNTRIED if target in closed and reach in (Reach.REFUSED, Reach.SILENT) else reach
+        for (caller, target), reach in ports.reached.items()
+    }
+    return replace(ports, reached=reached, closed=ports.closed | closed)
+
+
 def _install(facts: HostFacts, packages: str) -> str:
     """Return the command that installs packages on the host."""
     found = (f"{name} {words} {packages}" for name, words in _INSTALL.items() if name in facts.commands)
@@ -467,7 +482,8 @@ def _port_findings(
         first = _failed(error, f"ss -ltnp 'sport = :{port}'")
     elif name in ports.taken and host.node is None:
         remedy = f"ss -ltnp 'sport = :{port}' shows it; stop it, or use another port: {name}:PORT"
-        first = _failed(f"something other than a node is already listening on TCP port {port}", remedy)
+        # This may be a node with another data directory, such as one that is embedded in a product.
+        first = _failed(f"a program is already listening on TCP port {port}", remedy)
     else:
         closed = dict.fromkeys(inward, ports.closed[name]) if name in ports.closed else {}
         first = _reached(inward, closed, _inward_remedy(host.candidate, inward, opening[name]))
