@@ -857,6 +857,16 @@ def test_export_serializer_produces_the_same_output_as_json_dumps(address, is_pr
     assert record_file._json_line(b"key", row) == json.dumps(record_file.shown(b"key", row)) + "\n"
 
 
+@given(st.text("a=;' \"", max_size=4), st.booleans())
+def test_csv_line_has_the_fields_of_a_record_with_guarded_formulas(text, passed):
+    name = text.encode()
+    row = Record(1, 2, 3, passed, [(name, 1, 2)], Triplet(b"192.0.2.0/24", name, name[::-1]).pack()).pack()
+    shown = record_file.shown(b"key", row)
+    shown |= {"passed": "yes" if passed else "no", "counters": json.dumps(shown["counters"])}
+    line = record_file._csv_line(record_file._csv_formatter(), b"key", row)
+    assert record_file._cells(line) == [record_file._FORMULA.sub("'", str(each)) for each in shown.values()]
+
+
 @pytest.mark.slow
 def test_client_filter_finds_exactly_the_overlapping_networks(host: LocalHost, greylist: Greylist) -> None:
     widths = {4: (8, 15, 16, 24, 32), 6: (8, 15, 16, 64)}

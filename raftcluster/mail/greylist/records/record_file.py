@@ -26,10 +26,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache, partial
 from hashlib import sha256
-from io import StringIO
 from itertools import chain
 from json.encoder import encode_basestring_ascii
 from struct import error
+from types import SimpleNamespace
 from typing import Any, BinaryIO, Final, Literal
 
 from raftcluster.codec import Value
@@ -99,10 +99,11 @@ def _export_lines(header: dict[str, Value], page: Callable[..., dict[str, Value]
     for line in first:
         digest.update(_raw(line))
         yield line
+    to_line = _json_line if form == "jsonl" else partial(_csv_line, _csv_formatter())
     while True:
         found = page(after=after)
         for key, row in found["rows"]:
-            line = _json_line(key, row) if form == "jsonl" else _line(form, _COLUMNS, [*shown(key, row).values()])
+            line = to_line(key, row)
             digest.update(_raw(line))
             count += 1
             yield line
@@ -228,6 +229,25 @@ def _json_line(key: bytes, row: bytes) -> str:
         f'"first_ms": {first}, "last_ms": {last}, "expires_ms": {expires}, "passed": {"true" if passed else "false"}, '
         f'"counters": {_json_counters(row[HEAD.size : end])}}}\n'
     )
+
+
+def _csv_line(to_csv: Callable[[Iterable[object]], str], key: bytes, row: bytes) -> str:
+    """Return the same data as `shown`, as a line of CSV."""
+    first, last, expires, passed, nodes = HEAD.unpack_from(row)
+    end = HEAD.size + nodes * NODE.size
+    texts = map(_guarded, _triplet_texts(row[end:]))
+    counters = _csv_counters(row[HEAD.size : end])
+    return to_csv((key.hex(), *texts, first, last, expires, "yes" if passed else "no", counters))
+
+
+@lru_cache(maxsize=1_024)
+def _csv_counters(packed: bytes) -> str:
+    return _guarded(_json_counters(packed))
+
+
+def _csv_formatter() -> Callable[[Iterable[object]], str]:
+    """Return a function that formats cells as a line of CSV. `writerow` returns the result of its file's `write`."""
+    return csv.writer(SimpleNamespace(write=str), lineterminator="\n").writerow
 
 
 def _lines(file: BinaryIO) -> Iterator[tuple[int, str]]:
@@ -387,17 +407,11 @@ def _batches(rows: Iterable[Row]) -> Iterator[list[list[Value]]]:
 
 
 def _line(form: Format, names: Sequence[str], values: Sequence[Any], tag: str = "") -> str:
-    """Format one line of the file. In CSV, a header or trailer begins with its `tag`."""
+    """Format a line that is not a record. In CSV, a header or trailer begins with its `tag`."""
     if form == "jsonl":
         return json.dumps(dict(zip(names, values, strict=True))) + "\n"
-    cells = [
-        ("no", "yes")[each] if type(each) is bool else json.dumps(each) if type(each) is list else each
-        for each in values
-    ]
-    cells = [_guarded(each) if type(each) is str else each for each in cells]
-    out = StringIO()
-    csv.writer(out, lineterminator="\n").writerow([tag, *cells] if tag else cells)
-    return out.getvalue()
+    cells = [_guarded(each) if type(each) is str else each for each in values]
+    return _csv_formatter()([tag, *cells] if tag else cells)
 
 
 def _guarded(cell: str) -> str:
@@ -407,7 +421,7 @@ def _guarded(cell: str) -> str:
 
 
 def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> list[Any]:
-    """Parse a line written by `_line`, and return its values.
+    """Parse a line of an export, and return its values.
 
     Raises `ValueError`, `TypeError` or `LookupError` for any other line.
     """
