@@ -49,5 +49,7 @@ def readable(text: str) -> str:
     Unlike `printable`, this keeps all kinds of spaces, the joiners used in scripts and emoji, and emoji that are newer
     than this Python version.
     """
+    if text.isprintable():  # All the characters that are replaced below are unprintable.
+        return text
     seen = _INVISIBLE.sub("", text).replace("\t", " ")
     return _HARMFUL.sub(lambda found: ascii(found[0])[1:-1], seen)

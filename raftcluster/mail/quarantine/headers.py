@@ -87,6 +87,8 @@ def header_end(message: bytes) -> int:
 def _text(value: bytes, body_label: str) -> str:
     """Decode a field. Raw bytes that are not UTF-8 are read in the body's character set, or else as cp1252."""
     field = value.decode("ascii", "surrogateescape")
+    if field.isascii() and "=?" not in field:
+        return field
     text, end = "", 0
     for words in _WORDS.finditer(field):
         text += _unencoded(value[end : words.start()], body_label) + "".join(_decoded(words[0]))

@@ -32,6 +32,11 @@ class Terms(NamedTuple):
     release what it finds.
     """
 
+    @property
+    def has_text(self) -> bool:
+        """Whether the search asks for more than a range of time."""
+        return bool(self.sender or self.recipient or self.address or self.subject)
+
     def parts(self, term: str) -> list[str]:
         """Split a term into the strings that must all be found. An empty term has none."""
         if self.by_words:
@@ -48,6 +53,8 @@ class Terms(NamedTuple):
 
     def found_recipients(self, envelope: Envelope, from_header: str, subject: str) -> list[int]:
         """Return the numbers of the recipients for which a message matches, or an empty list if it does not match."""
+        if not self.has_text:
+            return list(range(1, len(envelope.recipients) + 1))
         senders = sender_spellings(envelope, from_header) if self.sender or self.address else []
         if not all(self._is_among(part, senders) for part in self.parts(self.sender)):
             return []

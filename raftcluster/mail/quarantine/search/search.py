@@ -15,6 +15,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
 from raftcluster.mail.quarantine.reasons import given_reason, is_kept_by_node, recorded_subject
 from raftcluster.mail.quarantine.results import summary_of
@@ -97,6 +98,7 @@ class Search:
         self._open = open_message
         self._index = index
         self._terms = terms
+        self._recipient_terms = terms._replace(sender="", address="", subject="")
         self._found: list[FoundMessage] = []
         self._size = 0
         self._unread = 0
@@ -159,7 +161,9 @@ class Search:
     def _candidates(self, rows: list[tuple[bytes, bytes]]) -> list[bytes]:
         """Return the ids of neighboring rows of the `states` table, without those that are known not to match."""
         ids = [ident for ident, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
-        unfitting = self._index.unfitting(self._terms, min(ids), max(ids) + b"\0") if self._index and ids else set()
+        if not (self._index and ids and self._terms.has_text):
+            return ids
+        unfitting = self._index.unfitting(self._terms, min(ids), max(ids) + b"\0")
         return [ident for ident in ids if ident not in unfitting]
 
     def _consider_each(self, ids: list[bytes]) -> Iterator[bytes]:
@@ -172,17 +176,15 @@ class Search:
     def _consider(self, message: HeldMessage) -> None:
         content = message.content
         envelope = message.envelope
-        terms = self._terms
-        for_recipient = terms._replace(sender="", address="", subject="")
-        if not for_recipient.found_recipients(envelope, "", ""):  # No need to read the header.
+        if not self._recipient_terms.found_recipients(envelope, "", ""):  # No need to read the header.
             return
         beginning = read_beginning(self._open, content)
         heading = read_heading(beginning, content)
-        numbers = terms.found_recipients(envelope, heading.from_header, heading.subject)
+        numbers = self._terms.found_recipients(envelope, heading.from_header, heading.subject)
         if not numbers:
             self._unread += beginning is None and self._could_match(message)
             return
-        found = _described(message, beginning, heading, numbers)
+        found = _described(message, envelope, beginning, heading, numbers)
         self._found.append(found)
         self._size += len(codec.pack(list(found)))
 
@@ -197,13 +199,15 @@ class Search:
 def describe(message: HeldMessage, open_message: OpenMessage | None) -> FoundMessage:
     """Return a message as a search without terms would report it."""
     beginning = read_beginning(open_message, message.content)
-    numbers = Terms().found_recipients(message.envelope, "", "")
-    return _described(message, beginning, read_heading(beginning, message.content), numbers)
-
-
-def _described(message: HeldMessage, beginning: bytes | None, heading: Heading, numbers: list[int]) -> FoundMessage:
-    content = message.content
     envelope = message.envelope
+    numbers = Terms().found_recipients(envelope, "", "")
+    return _described(message, envelope, beginning, read_heading(beginning, message.content), numbers)
+
+
+def _described(
+    message: HeldMessage, envelope: Envelope, beginning: bytes | None, heading: Heading, numbers: list[int]
+) -> FoundMessage:
+    content = message.content
     verdict = FilterVerdict("", malware=False) if beginning is None else read_verdict(beginning)
     is_known = verdict.malware or (beginning is not None and has_whole_header(beginning, content))
     summary = summary_of(message, envelope, envelope.recipients[numbers[0] - 1])
