@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
-from typing import Any, BinaryIO
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
 import raftcluster
-from raftcluster.cli import output
+from raftcluster.cli import listing, output
 from raftcluster.cli.common import (
     Commands,
     Time,
@@ -28,8 +28,12 @@ from raftcluster.config import limits as config_limits
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import plain_name, read_limited, to_switch
+from raftcluster.internal.private import internals
 from raftcluster.internal.records import plain
 from raftcluster.internal.text_files import to_text
+
+if TYPE_CHECKING:
+    from raftcluster.types import ConfigVersion
 
 _GAP = r"(?>(?:\s|(?:#|//).*\n|/\*(?s:.*?)\*/)*)"
 _QUOTE = "[\"'\u201c\u201e]"
@@ -70,12 +74,10 @@ def to_revision(moment: float) -> int:
     return moment if isinstance(moment, int) else control().config.revision_at(moment)
 
 
-def _text(entry: Mapping[str, Any] | None) -> str:
-    return (
-        "(unset)"
-        if entry is None or entry["deleted"]
-        else output.one_line(_display_value(entry["value"], entry["key"]))
-    )
+def _text(version: ConfigVersion | None) -> str:
+    if version is None or version.deleted:
+        return "(unset)"
+    return output.one_line(_display_value(version.value, version.key))
 
 
 def _display_value(value: Any, key: str) -> Any:
@@ -249,11 +251,23 @@ def history(key: str) -> None:
 @click.option("--before", type=int, help="Only changes at revisions below this one.")
 def log(prefix: str, limit: int, before: int | None) -> None:
     """Show recent changes to keys that start with PREFIX."""
-    columns = ("revision", "time", "author", "node", "key", "value", "reason")
-    changes = plain(control().config.log(prefix, limit=limit, before=before))
-    output.result(changes, lambda found: output.records(*columns)([{**each, "value": _text(each)} for each in found]))
+    count = 0
+    oldest = 0
+
+    def pages() -> Iterator[list[ConfigVersion]]:
+        nonlocal count, oldest
+        for page in filter(None, internals(control().config).history_pages.log(prefix, limit, before)):
+            count += len(page)
+            oldest = page[-1].revision
+            yield page
+
+    if output.is_json():
+        listing.as_json_array(map(plain, pages()))
+    else:
+        columns = ("revision", "time", "author", "node", "key", "value", "reason")
+        listing.as_table(columns, ([{**each._asdict(), "value": _text(each)} for each in page] for page in pages()))
     # A revision is never split, so the number of changes does not tell whether there are more.
-    if len(changes) >= limit and control().config.log(prefix, limit=1, before=changes[-1]["revision"]):
+    if count >= limit and control().config.log(prefix, limit=1, before=oldest):
         note_older_changes()
 
 
@@ -265,12 +279,12 @@ def at(moment: float, prefix: str) -> None:
 
     MOMENT is a revision or a local time. With PREFIX, only keys that start with PREFIX are shown.
     """
-    output.result(
-        plain(control().config.at(to_revision(moment), prefix)),
-        lambda found: output.table(
-            ("key", "value", "revision"), [[key, _text(each), each["revision"]] for key, each in found.items()]
-        ),
-    )
+    pages = internals(control().config).history_pages.at(prefix, to_revision(moment))
+    if output.is_json():
+        listing.as_json_object({each.key: plain(each) for each in page} for page in pages)
+    else:
+        rows = ([{"key": each.key, "value": _text(each), "revision": each.revision} for each in page] for page in pages)
+        listing.as_table(("key", "value", "revision"), rows)
 
 
 @config.command()
@@ -283,12 +297,12 @@ def diff(first: float, second: float | None, prefix: str) -> None:
     FIRST and SECOND are each a revision or a local time. SECOND defaults to the present.
     """
     until = None if second is None else to_revision(second)
-    output.result(
-        plain(control().config.diff(to_revision(first), until, prefix)),
-        lambda found: output.table(
-            ("key", "before", "after"), [[each["key"], _text(each["before"]), _text(each["after"])] for each in found]
-        ),
-    )
+    pages = internals(control().config).history_pages.diff(prefix, to_revision(first), until)
+    if output.is_json():
+        listing.as_json_array(map(plain, pages))
+    else:
+        rows = ([{"key": key, "before": _text(old), "after": _text(new)} for key, old, new in page] for page in pages)
+        listing.as_table(("key", "before", "after"), rows)
 
 
 @config.command()
@@ -380,5 +394,5 @@ def keys(prefix: str) -> None:
 def watch(prefix: str, since: int | None) -> None:
     """Print changes as they happen, until interrupted. Only keys that start with PREFIX are shown."""
     until_interrupted()
-    for change in map(plain, control().config.watch(prefix, since)):
-        output.result(change, f"{change['revision']}  {change['key']} = {_text(change)}")
+    for change in control().config.watch(prefix, since):
+        output.result(plain(change), f"{change.revision}  {change.key} = {_text(change)}")

@@ -6,16 +6,18 @@ A page is formatted column by column and written in one piece. Doing either for 
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Sized
+from itertools import chain
+from typing import Any, Final, TypeVar
 
 from raftcluster.cli import output
 from raftcluster.errors import RaftclusterError
 
 Page = Sequence[Mapping[str, Any]]
+_Rows = TypeVar("_Rows", bound=Sized)
 
 GATHER_SECONDS: Final = 1.0
-"""How long a table waits for more rows before it fixes the widths of its columns."""
+"""How long a listing waits for more rows before it prints. A table then fixes the widths of its columns."""
 
 
 def limited(pages: Iterable[Page], limit: int | None) -> Iterator[Page]:
@@ -36,16 +38,12 @@ def as_json_lines(pages: Iterable[Page]) -> None:
 
 def as_json_array(pages: Iterable[Page]) -> None:
     """Print what `output.as_json` would print for a list of all records."""
-    has_begun = False
-    try:
-        for page in filter(None, pages):
-            output.echo((", " if has_begun else "[") + output.one_line(page)[1:-1], nl=False)
-            has_begun = True
-    except RaftclusterError:
-        if has_begun:  # The error gets its own line. The array stays open, so that nobody takes it for the whole list.
-            output.echo()
-        raise
-    output.echo("]" if has_begun else "[]")
+    _as_one_json("[", pages, "]")
+
+
+def as_json_object(pages: Iterable[Mapping[str, Any]]) -> None:
+    """Print what `output.as_json` would print for a dict with the items of all pages."""
+    _as_one_json("{", pages, "}")
 
 
 def as_table(
@@ -58,7 +56,8 @@ def as_table(
     `if_empty` is printed instead of a table without rows.
     """
     pages = iter(pages)
-    first, is_all = _first_rows(pages)
+    gathered, is_all = _first_pages(pages)
+    first = list(chain(*gathered))
     if if_empty and not first:
         output.echo(if_empty)
         return
@@ -77,13 +76,31 @@ def as_table(
         output.rows(layout, _cells(columns, foreign, page))
 
 
-def _first_rows(pages: Iterator[Page]) -> tuple[Page, bool]:
-    """Return the records that determine the widths, and whether they are the whole listing."""
-    first: list[Mapping[str, Any]] = []
+def _as_one_json(opening: str, pages: Iterable[Sized], closing: str) -> None:
+    """Print the pages as one JSON value. A short listing that fails prints nothing, so that its error is valid JSON."""
+    pages = iter(pages)
+    first, _ = _first_pages(pages)
+    has_begun = False
+    try:
+        for page in filter(None, chain(first, pages)):
+            output.echo((", " if has_begun else opening) + output.one_line(page)[1:-1], nl=False)
+            has_begun = True
+    except RaftclusterError:
+        if has_begun:  # The error gets its own line. The value stays open, so that nobody takes it for the whole list.
+            output.echo()
+        raise
+    output.echo(closing if has_begun else opening + closing)
+
+
+def _first_pages(pages: Iterator[_Rows]) -> tuple[list[_Rows], bool]:
+    """Return the pages that are gathered before anything is printed, and whether they are the whole listing."""
+    first = []
+    count = 0
     end = time.monotonic() + GATHER_SECONDS
     for page in pages:
-        first += page
-        if len(first) > output.STYLED_ROWS or (first and time.monotonic() >= end):
+        first.append(page)
+        count += len(page)
+        if count > output.STYLED_ROWS or (count and time.monotonic() >= end):
             return first, False
     return first, True
 

@@ -213,7 +213,7 @@ def text(value: Cell) -> str:
     """Format `value` for display in a table cell."""
     if type(value) is str and value.isprintable():
         return value
-    if isinstance(value, Harmless):
+    if type(value) is int or isinstance(value, Harmless):
         return str(value)
     if value is None:
         return "-"
@@ -290,7 +290,7 @@ def _texts(cells: Sequence[Cell]) -> Sequence[str]:
 
 def _is_plain(cells: Sequence[Cell]) -> TypeGuard[Sequence[str]]:
     """Return True if all cells are strings that `text` leaves unchanged."""
-    return set(map(type, cells)) == {str} and "".join(cast("Sequence[str]", cells)).isprintable()
+    return set(map(type, cells)) <= {str, Harmless} and "".join(cast("Sequence[str]", cells)).isprintable()
 
 
 def _is_numeric(cells: Sequence[Cell]) -> bool:

@@ -89,6 +89,14 @@ class ApiPart:
     def __init__(self, client: StreamClient) -> None:
         self._client = client
 
+    def _node_minor(self) -> int:
+        """Return the revision of the protocol that the node speaks."""
+        connection = self._client.connection()
+        try:
+            return int(connection.wait_about(self._client.patience(self._client.timeout))["minor"])
+        finally:
+            self._client.release(connection)
+
     def _prepares_slowly(self) -> bool:
         """Return True if a call's `prepare` may block, and so must not run in an event loop."""
         return True

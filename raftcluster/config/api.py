@@ -129,7 +129,8 @@ class Config:
         self._host = host
         self._members = members
         self._peers = peers or Peers()
-        # Calls from workers use these two as well.
+        # Calls from other processes use these three as well.
+        self._history_of = partial(history.History, host)
         self._register_schema = partial(register_schema, host)
         self._read_values = partial(read_values, host)
         self._typed = TypedSettings(
@@ -496,8 +497,7 @@ class Config:
             limit: The number of changes to return. The result may have more, because a revision is never split.
             before: If given, return only changes from earlier revisions.
         """
-        limit = to_count(limit, "limit")
-        return history.list_changes(self._host, prefix, limit, before)
+        return self._history_of(prefix).log(limit, before)
 
     alog = twin(log)
 
@@ -537,7 +537,7 @@ class Config:
             Forgotten: One of these versions is no longer kept.
             Rejected: This node has not reached `revision`.
         """
-        return history.values_at(self._host, revision, prefix)
+        return self._history_of(prefix).at(revision)
 
     aat = twin(at)
 
@@ -552,7 +552,7 @@ class Config:
         Raises:
             Forgotten: One of the versions is no longer kept.
         """
-        return history.differences(self._host, first, second, prefix)
+        return self._history_of(prefix).diff(first, second)
 
     adiff = twin(diff)
 

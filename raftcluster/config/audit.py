@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from raftcluster import codec
-from raftcluster.config.history import list_changes
+from raftcluster.config.history import History
 from raftcluster.config.machine import CHANGES, HISTORY, NAME, ConfigVersion, read_revision
 from raftcluster.config.paging import PageBudget, scan_lazily
 from raftcluster.events.audit import NAMED_ITEMS, PAGE_CHANGES, Audited, AuditTrail, TrailStep, author_fields, missed
@@ -30,7 +30,7 @@ class ConfigTrail(AuditTrail):
         def changes() -> Iterator[ConfigVersion]:
             # A page counts keys, whereas `limit` counts revisions, each of which may change many keys.
             before = None
-            while page := list_changes(host, "", limit, before):
+            while page := History(host, "").log(limit, before):
                 yield from page
                 before = page[-1].revision
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftcluster import codec
@@ -13,6 +13,7 @@ from raftcluster.config.machine import (
     NAME,
     ChangePage,
     ConfigVersion,
+    KeyVersions,
     read_at,
     read_changed_keys,
     read_log,
@@ -20,10 +21,11 @@ from raftcluster.config.machine import (
 )
 from raftcluster.config.rules import KeyFilter, any_key, check_prefix, check_revision
 from raftcluster.errors import Rejected
+from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.absence import look_up
 
-KEYS: Final = 50  # keys read per step; each takes up to a millisecond on the tick thread
+KEYS: Final = 100  # keys read per step, which takes a millisecond or two on the tick thread
 ACCESS_LINKS: Final = "help-desk/links/"
 """Prefix of the keys that hold help desk links, which grant access and are not settings.
 
@@ -45,58 +47,80 @@ class Difference(NamedTuple):
     after: ConfigVersion | None
 
 
-def list_changes(
-    host: Host, prefix: str, limit: int, before: int | None = None, is_visible: KeyFilter = any_key
-) -> list[ConfigVersion]:
-    """Return the latest changes, newest first. See `Config.log`."""
+class History:
+    """The history of the keys that have a prefix, and that the reader may see.
 
-    def read(before: int, limit: int) -> ChangePage:
-        return host.query(NAME, lambda tables, _: read_log(tables, prefix, before, limit))
+    Each query has a form that yields its result in pages of bounded size, so that a listing need not fit in memory.
+    """
 
-    check_prefix(prefix)
-    reached = newest_revision(host) + 1
-    if before is not None:
-        check_revision(before)
-        reached = min(before, reached)
-    found: list[ConfigVersion] = []
-    while reached > 1 and len(found) < limit:
-        page = read(reached, limit - len(found))
-        found += [each for each in page.changes if is_visible(each.key)]
-        reached = page.reached
-    return found
+    def __init__(self, host: Host, prefix: str, is_visible: KeyFilter = any_key) -> None:
+        check_prefix(prefix)
+        self._host = host
+        self._prefix = prefix
+        self._is_visible = is_visible
 
+    def log(self, limit: int, before: int | None = None) -> list[ConfigVersion]:
+        """Return the latest changes, newest first. See `Config.log`."""
+        return [each for page in self.log_pages(limit, before) for each in page]
 
-def values_at(host: Host, revision: int, prefix: str) -> dict[str, ConfigVersion]:
-    """Return the versions that the keys with `prefix` had at `revision`. See `Config.at`."""
+    def at(self, revision: int) -> dict[str, ConfigVersion]:
+        """Return the versions that the keys had at `revision`. See `Config.at`."""
+        return {each.key: each for page in self.at_pages(revision) for each in page}
 
-    def read(after: str) -> list[ConfigVersion]:
-        return host.query(NAME, lambda tables, _: read_at(tables, prefix, revision, after, KEYS))
+    def diff(self, first: int, second: int | None) -> list[Difference]:
+        """Return the keys whose values differ between two revisions. See `Config.diff`."""
+        return [each for page in self.diff_pages(first, second) for each in page]
 
-    check_prefix(prefix)
-    _check_reached(host, revision)
-    found: dict[str, ConfigVersion] = {}
-    after = ""
-    while page := read(after):
-        found |= {each.key: each for each in page if not each.deleted}
-        after = page[-1].key
-    return found
+    def log_pages(self, limit: int, before: int | None) -> Iterator[list[ConfigVersion]]:
+        """Yield the result of `log` in pages."""
 
+        def read(before: int, limit: int) -> ChangePage:
+            return self._host.query(NAME, lambda tables, _: read_log(tables, self._prefix, before, limit))
 
-def differences(host: Host, first: int, second: int | None, prefix: str) -> list[Difference]:
-    """Return the keys whose values differ between two revisions. See `Config.diff`."""
-    check_prefix(prefix)
-    _check_reached(host, first)
-    last = newest_revision(host) if second is None else second
-    _check_reached(host, last)
-    low, high = sorted((first, last))
-    changed = host.query(NAME, lambda tables, _: read_changed_keys(tables, low, high, RECENT_CHANGES))
-    if changed is None:
-        before, after = (values_at(host, revision, prefix) for revision in (first, last))
-    else:
-        keys = sorted(key for key in changed if key.startswith(prefix))
-        before, after = (_versions_at(host, revision, keys) for revision in (first, last))
-    pairs = [Difference(key, before.get(key), after.get(key)) for key in sorted(before.keys() | after.keys())]
-    return [each for each in pairs if _packed(each.before) != _packed(each.after)]
+        missing = to_count(limit, "limit")
+        reached = newest_revision(self._host) + 1
+        if before is not None:
+            check_revision(before)
+            reached = min(before, reached)
+        while reached > 1 and missing > 0:
+            changes, reached = read(reached, missing)
+            visible = [each for each in changes if self._is_visible(each.key)]
+            missing -= len(visible)
+            yield visible
+
+    def at_pages(self, revision: int) -> Iterator[list[ConfigVersion]]:
+        """Yield the result of `at` in pages."""
+        _check_reached(self._host, revision)
+        for page in self._all_keys([revision]):
+            yield [version for key, (version,) in page if version and self._is_visible(key)]
+
+    def diff_pages(self, first: int, second: int | None) -> Iterator[list[Difference]]:
+        """Yield the result of `diff` in pages."""
+        _check_reached(self._host, first)
+        last = newest_revision(self._host) if second is None else second
+        _check_reached(self._host, last)
+        revisions = [first, last]
+        low, high = sorted(revisions)
+        changed = self._host.query(NAME, lambda tables, _: read_changed_keys(tables, low, high, RECENT_CHANGES))
+        for page in self._all_keys(revisions) if changed is None else self._changed_keys(revisions, changed):
+            yield [
+                Difference(key, before, after)
+                for key, (before, after) in page
+                if _packed(before) != _packed(after) and self._is_visible(key)
+            ]
+
+    def _all_keys(self, revisions: list[int]) -> Iterator[list[KeyVersions]]:
+        after = ""
+        while page := self._read_at(self._prefix, revisions, after, KEYS):
+            yield page
+            after = page[-1].key
+
+    def _changed_keys(self, revisions: list[int], keys: set[str]) -> Iterator[list[KeyVersions]]:
+        # A key that has a history is the first of those that begin with it.
+        return (self._read_at(key, revisions, "", 1) for key in sorted(keys) if key.startswith(self._prefix))
+
+    def _read_at(self, prefix: str, revisions: list[int], after: str, limit: int) -> list[KeyVersions]:
+        return self._host.query(NAME, lambda tables, _: read_at(tables, prefix, revisions, after, limit))
 
 
 def reversal(found: Sequence[Difference]) -> tuple[list[list[Value]], list[list[Value]]]:
@@ -137,15 +161,6 @@ def _check_reached(host: Host, revision: int) -> None:
 
     check_revision(revision)
     look_up(host, NAME, check)
-
-
-def _versions_at(host: Host, revision: int, keys: Sequence[str]) -> dict[str, ConfigVersion]:
-    """Like `values_at`, for keys that have a history. Such a key is the first of those that begin with it."""
-
-    def read(key: str) -> list[ConfigVersion]:
-        return host.query(NAME, lambda tables, _: read_at(tables, key, revision, "", 1))
-
-    return {each.key: each for key in keys for each in read(key) if not each.deleted}
 
 
 def _packed(version: ConfigVersion | None) -> bytes:

@@ -42,7 +42,7 @@ This module is pure: it uses no clock and does no input or output.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import cache
 from hashlib import sha256
 from itertools import islice
@@ -164,6 +164,14 @@ class PackedVersion(NamedTuple):
         revision, kind, content, author, reason, node, time, number = codec.unpack(self.row)
         value = codec.unpack(self.large_value) if kind == BLOB else content
         return ConfigVersion(self.key, revision, value, author, reason, node, time, number, kind == DELETED)
+
+
+class KeyVersions(NamedTuple):
+    """The versions that a key had at some revisions."""
+
+    key: str
+    versions: list[ConfigVersion | None]
+    """One for each revision, or None if the key was not set then."""
 
 
 class ChangePage(NamedTuple):
@@ -368,30 +376,37 @@ def read_log(tables: ReadTables, prefix: str, before: int, limit: int) -> Change
     return _page(tables, range(before - 1, read_number(tables, DROPPED), -1), prefix, limit, 1)
 
 
-def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: int) -> list[ConfigVersion]:
-    """Return the versions at `revision` of the next `limit` keys with `prefix`, starting after the key `after`.
+def read_at(tables: ReadTables, prefix: str, revisions: Sequence[int], after: str, limit: int) -> list[KeyVersions]:
+    """Return the next `limit` keys with `prefix` after the key `after`, with their versions at the `revisions`.
 
-    The list is shorter if the values are large, and empty if no keys remain. A key that was not set has a `deleted`
-    version, with revision 0 if it had never been set. Raises `Forgotten` if a version is no longer kept.
+    The list is shorter if the values are large, and empty if no keys remain. Raises `Forgotten` if a version is no
+    longer kept.
     """
-    found: list[ConfigVersion] = []
+    found: list[KeyVersions] = []
     budget = PageBudget()
-    start = max(prefix.encode(), after.encode() + b"\1" if after else b"")
-    while len(found) < limit and not budget.is_spent:
-        rows = tables.scan(KEPT, start, prefix.encode() + _END, limit=1)
-        if not rows:
-            break
-        name, _ = rows[0]
-        key = name.decode()
-        if latest := scan_back(tables, HISTORY, name + b"\0", name + b"\0" + NUMBER.pack(revision + 1), 1):
-            ((_, row),) = latest
-            found.append(entry_of(tables, key, row))
-            budget.spend(0, unpacked=size_of(row))
-        elif KeyHistory(*codec.unpack(rows[0][1])).forgotten:
+
+    def version_at(name: bytes, kept: bytes, current: ConfigVersion | None, revision: int) -> ConfigVersion | None:
+        # The current version settles most keys, and costs far less than a search of the history.
+        if current and current.revision <= revision:
+            return current
+        if current and current.number == 1:
+            return None
+        for _, row in scan_back(tables, HISTORY, name + b"\0", name + b"\0" + NUMBER.pack(revision + 1), 1):
+            version = _unpack_within(budget, tables, name.decode(), row)
+            return None if version.deleted else version
+        if KeyHistory(*codec.unpack(kept)).forgotten:
+            key = name.decode()
             raise Forgotten(f"what {key} was at revision {revision} is no longer kept", subject=key)
-        else:
-            found.append(ConfigVersion(key, 0, None, "", "", "", 0, 0, True))
-        start = name + b"\0"
+        return None
+
+    start = max(prefix.encode(), after.encode() + b"\1" if after else b"")
+    for name, kept in tables.scan(KEPT, start, prefix.encode() + _END, limit=limit):
+        key = name.decode()
+        row = tables.get(VALUES, name)
+        current = None if row is None else _unpack_within(budget, tables, key, row)
+        found.append(KeyVersions(key, [version_at(name, kept, current, revision) for revision in revisions]))
+        if budget.is_spent:
+            break
     return found
 
 
@@ -469,12 +484,20 @@ def _page(tables: ReadTables, revisions: Iterable[int], prefix: str, limit: int,
         change = tables.get(CHANGES, stamp)
         for key, _, _ in codec.unpack(change)[2] if change else ():
             row = tables.get(HISTORY, key.encode() + b"\0" + stamp) if key.startswith(prefix) else None
-            if row is not None:
-                found.append(entry_of(tables, key, row))
-            budget.spend(0, unpacked=0 if row is None else size_of(row))
+            if row is None:
+                budget.spend(0)
+            else:
+                found.append(_unpack_within(budget, tables, key, row))
         if len(found) >= limit or budget.is_spent:
             return ChangePage(found, revision)
     return ChangePage(found, end)
+
+
+def _unpack_within(budget: PageBudget, tables: ReadTables, key: str, row: bytes) -> ConfigVersion:
+    """Like `entry_of`, and charge the work to a page's budget."""
+    packed = read_packed_version(tables, key, row)
+    budget.spend(0, unpacked=len(row) + len(packed.large_value))
+    return packed.unpack()
 
 
 def _unchanged(key: Value, expected: Value) -> list[Value]:

@@ -9,7 +9,7 @@ import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, Final, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints
 
 Decoder = Callable[[Any], Any]
 """Converts a result of `plain` back to the type that it had."""
@@ -25,6 +25,8 @@ def plain(value: object) -> Any:
         return [each if type(each) in _SCALARS else plain(each) for each in value]
     if type(value) is dict and _SCALARS.issuperset(map(type, value)):
         return {key: each if type(each) in _SCALARS else plain(each) for key, each in value.items()}
+    if isinstance(value, tuple) and hasattr(value, "_asdict") and _SCALARS.issuperset(map(type, value)):
+        return cast(Any, value)._asdict()
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if callable(named := getattr(value, "_asdict", None)):
@@ -85,8 +87,11 @@ def _record_decoder(kind: Any) -> Decoder:
     is_tuple = tuple in kind.__mro__
     names = kind._fields if is_tuple else [field.name for field in dataclasses.fields(kind)]
     decoders = {name: decoder(hints[name]) for name in names}
+    is_flat = all(decode is unchanged for decode in decoders.values())
 
-    def known_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
+    def known_fields(fields: Mapping[str, Any]) -> Mapping[str, Any]:
+        if is_flat and fields.keys() == decoders.keys():  # Fast path for the rows of long listings.
+            return fields
         return {name: decode(fields[name]) for name, decode in decoders.items() if name in fields}
 
     if is_tuple:

@@ -21,12 +21,11 @@ from typing import Any, Final, Literal, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config.api import Config, roll_back
-from raftcluster.config.history import ACCESS_LINKS, SHARED_FILE_NAME, Difference, list_changes
+from raftcluster.config.history import ACCESS_LINKS, SHARED_FILE_NAME, Difference, History
 from raftcluster.config.machine import ConfigVersion
 from raftcluster.config.prefix_copy import CopyPosition, Update
 from raftcluster.config.rules import shared_key
 from raftcluster.errors import MissingPrivilege
-from raftcluster.internal.arguments import to_count
 from raftcluster.internal.private import internals
 from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import AsyncIteration
@@ -192,16 +191,17 @@ class RestrictedConfig:
         return list(filter(self._rights.may_read, self._config.keys(prefix, **options)))
 
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
-        self._rights.check("read", prefix)
-        return list_changes(self._host, prefix, to_count(limit, "limit"), before, self._rights.may_read)
+        return self._history_of(prefix).log(limit, before)
 
     def at(self, revision: int, prefix: str = "") -> dict[str, ConfigVersion]:
-        self._rights.check("read", prefix)
-        return {key: each for key, each in self._config.at(revision, prefix).items() if self._rights.may_read(key)}
+        return self._history_of(prefix).at(revision)
 
     def diff(self, first: int, second: int | None = None, prefix: str = "") -> list[Difference]:
+        return self._history_of(prefix).diff(first, second)
+
+    def _history_of(self, prefix: str) -> History:
         self._rights.check("read", prefix)
-        return [each for each in self._config.diff(first, second, prefix) if self._rights.may_read(each.key)]
+        return History(self._host, prefix, self._rights.may_read)
 
     def awatch(self, prefix: str = "", since: int | None = None) -> AsyncIteration[ConfigVersion]:
         self._rights.check("read", prefix)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable, Iterator
 from itertools import chain, product
 
@@ -10,6 +11,7 @@ import pytest
 
 from raftcluster import NotRunning
 from raftcluster.cli import listing, output
+from raftcluster.errors import Unavailable
 
 PAGE_SIZES = [[], [0], [1], [0, 2, 0, 1], [300] * 6]
 PRINTERS = {
@@ -62,6 +64,8 @@ def test_output_does_not_depend_on_the_pages(sizes: list[int], capsys: pytest.Ca
     rows = list(chain(*pages))
     listing.as_json_array(pages)
     assert capsys.readouterr().out == json.dumps(rows) + "\n"
+    listing.as_json_object({row["sender"]: row for row in page} for page in pages)
+    assert capsys.readouterr().out == json.dumps({row["sender"]: row for row in rows}) + "\n"
     listing.as_json_lines(pages)
     assert capsys.readouterr().out == "".join(json.dumps(row) + "\n" for row in rows)
     PRINTERS["table"](pages)
@@ -88,6 +92,22 @@ def test_limit_fetches_no_needless_page(limit: int | None, fetched: int) -> None
     source = iter(pages)
     assert list(chain(*listing.limited(source, limit))) == list(chain(*pages))[:limit]
     assert len(list(source)) == 3 - fetched
+
+
+@pytest.mark.parametrize(("rows", "lines"), [(output.STYLED_ROWS, 0), (output.STYLED_ROWS + 1, 1)])
+def test_error_does_not_share_a_line_with_a_json_listing(
+    rows: int, lines: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(listing, "GATHER_SECONDS", math.inf)
+
+    def pages() -> Iterator[listing.Page]:
+        yield from make_pages([rows])
+        raise Unavailable("the node has stopped")
+
+    with pytest.raises(Unavailable):
+        listing.as_json_array(pages())
+    *whole_lines, rest = capsys.readouterr().out.split("\n")
+    assert (len(whole_lines), rest) == (lines, "")
 
 
 def test_late_remark_is_printed(capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,7 +15,7 @@ from typing import Final, Literal, NamedTuple
 
 from raftcluster import codec
 from raftcluster.config.api import Config
-from raftcluster.config.history import list_changes, reversal
+from raftcluster.config.history import History, reversal
 from raftcluster.config.machine import NAME as CONFIG
 from raftcluster.config.machine import ConfigVersion, read_sizes
 from raftcluster.config.rules import NODES, RevisionMismatch, override, shared_key
@@ -254,9 +254,7 @@ class SharedFiles:
         limit = to_count(limit, "limit")
         host = self._config._host  # noqa: SLF001
         found = [
-            _row(each)
-            for prefix in self._prefixes(name)
-            for each in list_changes(host, prefix, limit, is_visible=is_file_key)
+            _row(each) for prefix in self._prefixes(name) for each in History(host, prefix, is_file_key).log(limit)
         ]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 

@@ -147,13 +147,6 @@ class RemoteQuarantine(ApiPart):
             arguments["id"] = preparation.read("quarantine.new_id")
         return preparation.with_time_left(arguments)
 
-    def _node_minor(self) -> int:
-        connection = self._client.connection()
-        try:
-            return int(connection.wait_about(self._client.patience(self._client.timeout))["minor"])
-        finally:
-            self._client.release(connection)
-
     def _to_release(self, arguments: dict[str, Any]) -> dict[str, Value]:
         """Prepare the arguments of a release. A node of 1.0 refuses `malware` and makes no check, so we make it."""
         if self._node_minor() >= _MALWARE_MINOR:
