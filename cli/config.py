@@ -256,7 +256,7 @@ def log(prefix: str, limit: int, before: int | None) -> None:
 
     def pages() -> Iterator[list[ConfigVersion]]:
         nonlocal count, oldest
-        for page in filter(None, internals(control().config).history_pages.log(prefix, limit, before)):
+        for page in filter(None, internals(control().config).pages.log(prefix, limit, before)):
             count += len(page)
             oldest = page[-1].revision
             yield page
@@ -279,7 +279,7 @@ def at(moment: float, prefix: str) -> None:
 
     MOMENT is a revision or a local time. With PREFIX, only keys that start with PREFIX are shown.
     """
-    pages = internals(control().config).history_pages.at(prefix, to_revision(moment))
+    pages = internals(control().config).pages.at(prefix, to_revision(moment))
     if output.is_json():
         listing.as_json_object({each.key: plain(each) for each in page} for page in pages)
     else:
@@ -297,7 +297,7 @@ def diff(first: float, second: float | None, prefix: str) -> None:
     FIRST and SECOND are each a revision or a local time. SECOND defaults to the present.
     """
     until = None if second is None else to_revision(second)
-    pages = internals(control().config).history_pages.diff(prefix, to_revision(first), until)
+    pages = internals(control().config).pages.diff(prefix, to_revision(first), until)
     if output.is_json():
         listing.as_json_array(map(plain, pages))
     else:
@@ -383,9 +383,12 @@ def unregister(prefix: str) -> None:
 @prefix_argument
 def keys(prefix: str) -> None:
     """List the keys that start with PREFIX. Keys under local/ exist only on this node."""
-    output.result(
-        control().config.keys(prefix), lambda found: output.echo("".join(f"{key}\n" for key in found), nl=False)
-    )
+    pages = internals(control().config).pages.keys(prefix)
+    if output.is_json():
+        listing.as_json_array(pages)
+    else:
+        for page in pages:
+            output.lines(page)
 
 
 @config.command()

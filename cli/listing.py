@@ -36,7 +36,7 @@ def as_json_lines(pages: Iterable[Page]) -> None:
         output.lines(map(output.one_line, page))
 
 
-def as_json_array(pages: Iterable[Page]) -> None:
+def as_json_array(pages: Iterable[Sequence[object]]) -> None:
     """Print what `output.as_json` would print for a list of all records."""
     _as_one_json("[", pages, "]")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, cast, overload
 
@@ -642,9 +642,16 @@ class Config:
         The result includes the cluster's keys and all overrides or, for a prefix below `local/`, this node's own keys.
         Keys are read in pages of 1,000, and the configuration may change between pages.
         """
+        return [key for page in self._key_pages(prefix, consistency) for key in page]
+
+    akeys = twin(keys)
+
+    def _key_pages(self, prefix: str, consistency: Consistency = "local") -> Iterator[list[str]]:
+        """Yield the result of `keys` in pages."""
         check_prefix(prefix)
         if is_local(prefix):
-            return self.local.keys(prefix)
+            yield self.local.keys(prefix)
+            return
 
         def read(after: str) -> list[str]:
             return self._host.query(
@@ -652,13 +659,10 @@ class Config:
             )
 
         page = read("")
-        found = list(page)
+        yield page
         while len(page) == core_limits.SCAN_ROWS:
             page = read(page[-1])
-            found += page
-        return found
-
-    akeys = twin(keys)
+            yield page
 
     def revision(self, *, consistency: Consistency = "local") -> int:
         """Return the revision of the newest change of any key, or 0 if there has been none."""

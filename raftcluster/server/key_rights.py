@@ -16,7 +16,7 @@ released versions do.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple
 
 from raftcluster.codec import Value
@@ -187,8 +187,12 @@ class RestrictedConfig:
     # ---- Reads below a prefix
 
     def keys(self, prefix: str = "", **options: Any) -> list[str]:
+        return [key for page in self._key_pages(prefix, **options) for key in page]
+
+    def _key_pages(self, prefix: str, **options: Any) -> Iterator[list[str]]:
         self._rights.check("read", prefix)
-        return list(filter(self._rights.may_read, self._config.keys(prefix, **options)))
+        for page in self._config._key_pages(prefix, **options):  # noqa: SLF001
+            yield list(filter(self._rights.may_read, page))
 
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
         return self._history_of(prefix).log(limit, before)

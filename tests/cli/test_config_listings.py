@@ -1,4 +1,4 @@
-"""`config log`, `at` and `diff` are streamed, and print what the calls of the same names return."""
+"""`config keys`, `log`, `at` and `diff` are streamed, and print what the calls of the same names return."""
 
 import json
 import os
@@ -42,9 +42,9 @@ def test_listings_match_a_model_of_random_changes(config, command, monkeypatch, 
     monkeypatch.setattr(history, "KEYS", 2)
     monkeypatch.setattr(history, "RECENT_CHANGES", 4)
     if is_node_of_1_0:
-        monkeypatch.setattr(remote.HistoryPages, "_node_minor", lambda self: OLDEST_MINOR)
-        for name in ("_log", "_at", "_diff"):
-            monkeypatch.delattr(remote.HistoryPages, name)
+        monkeypatch.setattr(remote.ConfigPages, "_node_minor", lambda self: OLDEST_MINOR)
+        for name in ("_keys", "_log", "_at", "_diff"):
+            monkeypatch.delattr(remote.ConfigPages, name)
     chance = random.Random(os.environ.get("SEED", "1"))
     values = {}
     states = {config.revision(): {}}
@@ -67,6 +67,7 @@ def test_listings_match_a_model_of_random_changes(config, command, monkeypatch, 
         assert [
             (each["key"], *(each[side] and each[side]["value"] for side in ("before", "after"))) for each in found
         ] == [(key, before, after) for key, before, after in pairs if before != after]
+    assert command("keys", "a/").splitlines() == json.loads(command("keys", "a/", "--json")) == sorted(values)
     assert json.loads(command("log", "a/", "--limit", 5, "--json")) == plain(config.log("a/", limit=5))
 
 
@@ -87,6 +88,21 @@ def test_first_rows_are_printed_before_the_last_are_read(config, command, monkey
     monkeypatch.setattr(output, "echo", lambda *_, **__: reads_at_output.append(len(reads)))
     command(name, *{"log": [], "at": [revision], "diff": [0]}[name], *options)
     assert reads_at_output[0] < count <= len(reads)
+
+
+def test_first_keys_are_printed_before_the_last_are_read(config, command, monkeypatch):
+    keys = sorted(f"a/{number}" for number in range(2 * limits.WORKER_WINDOW))
+    config.transact([], [("set", key, 1) for key in keys])
+    monkeypatch.setattr(limits, "SCAN_ROWS", 1)
+    echo = output.echo
+
+    def delete_last_once_first_is_printed(text, **more):
+        if text.startswith(keys[0]):
+            config.delete(keys[-1])
+        echo(text, **more)
+
+    monkeypatch.setattr(output, "echo", delete_last_once_first_is_printed)
+    assert command("keys", "a/").splitlines() == keys[:-1]
 
 
 def test_page_may_be_larger_than_a_frame(config, command):

@@ -11,7 +11,6 @@ import pytest
 
 from raftcluster import NotRunning
 from raftcluster.cli import listing, output
-from raftcluster.errors import Unavailable
 
 PAGE_SIZES = [[], [0], [1], [0, 2, 0, 1], [300] * 6]
 PRINTERS = {
@@ -94,20 +93,18 @@ def test_limit_fetches_no_needless_page(limit: int | None, fetched: int) -> None
     assert len(list(source)) == 3 - fetched
 
 
-@pytest.mark.parametrize(("rows", "lines"), [(output.STYLED_ROWS, 0), (output.STYLED_ROWS + 1, 1)])
-def test_error_does_not_share_a_line_with_a_json_listing(
-    rows: int, lines: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+def test_short_json_listing_that_fails_prints_nothing(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(listing, "GATHER_SECONDS", math.inf)
 
     def pages() -> Iterator[listing.Page]:
-        yield from make_pages([rows])
-        raise Unavailable("the node has stopped")
+        yield from make_pages([output.STYLED_ROWS])
+        raise NotRunning("the node has stopped")
 
-    with pytest.raises(Unavailable):
+    with pytest.raises(NotRunning):
         listing.as_json_array(pages())
-    *whole_lines, rest = capsys.readouterr().out.split("\n")
-    assert (len(whole_lines), rest) == (lines, "")
+    assert capsys.readouterr().out == ""
 
 
 def test_late_remark_is_printed(capsys: pytest.CaptureFixture[str]) -> None:

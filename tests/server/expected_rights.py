@@ -24,7 +24,7 @@ RIGHTS = {
         quarantine.release_many quarantine.discard_many quarantine.configure""",
     "change": """members.prefer audit transfer verify web.links web.withdraw files.put files.get files.remove files.log
         files.rollback files.results files.stored files.hosts logs.lines quarantine.copies quarantine.search_forward
-        greylist.records.forgetting config.log_pages config.at_pages config.diff_pages""",
+        greylist.records.forgetting config.pages.keys config.pages.log config.pages.at config.pages.diff""",
     "workers": """check propose query changes.watch leaders.watch objects.read objects.watch config.schema config.values
         config.problem config.local.set config.local.delete maillog.write quarantine.new_id
         quarantine.hold quarantine.upload

@@ -203,9 +203,11 @@ def test_generic_config_calls_cannot_bypass_key_permissions(cluster, clients, gr
     for stored in [key] if key.startswith("local/") else [key, f"nodes/{node.name}/{key}"]:
         found = successful_routes(clients[group], Target(node, stored), group)
         assert set(found) == allowed(group, key), found
-        if key == OWN and group == "workers":
+        if key == OWN:
             # Each route that can lead to a key does, so the attempts are real, and none is closed to a program's keys.
             expected = {name for name in routes(node) if ".local." not in name}
+            if group == "workers":  # Only the command line reads listings in pages.
+                expected = {name for name in expected if ".pages." not in name}
             assert set().union(*found.values()) == expected
 
 
