@@ -208,6 +208,8 @@ def test_generic_config_calls_cannot_bypass_key_permissions(cluster, clients, gr
             expected = {name for name in routes(node) if ".local." not in name}
             if group == "workers":  # Only the command line reads listings in pages.
                 expected = {name for name in expected if ".pages." not in name}
+            else:  # Only workers keep a copy of a prefix.
+                expected.remove("config.updates")
             assert set().union(*found.values()) == expected
 
 
