@@ -30,7 +30,14 @@ from types import SimpleNamespace
 from typing import Any, Concatenate, Final, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, get_type_hints
 
 from raftcluster.calls.call import Resumption, Right, Run, SocketCall
-from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteCursor, RemoteIteration, StreamClient, listing
+from raftcluster.calls.remote_stream import (
+    AsyncRemoteIteration,
+    PageCursor,
+    RemoteCursor,
+    RemoteIteration,
+    StreamClient,
+    listing,
+)
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
@@ -203,6 +210,18 @@ class CallTable:
             return AsyncRemoteIteration(cursor(self, by_name(arguments, more)))
 
         return method, amethod
+
+    def pages(self, name: str, run: Api[P, Iterator[T]], **fields: Unpack[CallFields]) -> Api[P, Iteration[T]]:
+        """Add a call that streams a long result in pages, and return a method that iterates over them."""
+        call = self._add(name, run, run, {**fields, "is_stream": True})
+        by_name = _binder(run)
+
+        @wraps(run)
+        def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Iteration[Value]:
+            (page,) = get_args(result_type(run))
+            return RemoteIteration(PageCursor(_client(self), call, by_name(arguments, more), decode=decoder(page)))
+
+        return method
 
     def _add(self, name: str, api: Run, run: Run | None, fields: Mapping[str, Any]) -> SocketCall:
         options = {key: value for key, value in fields.items() if key not in _CLIENT_FIELDS}

@@ -9,6 +9,7 @@ not delivered anything yet. A position is valid only in its cluster, so in anoth
 from __future__ import annotations
 
 import math
+import time
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -192,6 +193,30 @@ class RemoteCursor:
             self._position = position
             self._arguments = {**self._arguments, "since": position - 1 if resumption.shared else position}
         return True
+
+
+class PageCursor(RemoteCursor):
+    """A cursor over the pages of a long result. The node has the timeout of a plain call for each page."""
+
+    _expires_at: float | None = None
+
+    def take(self) -> Value | None:
+        page = super().take()
+        if page is not None:
+            self._expires_at = None
+        return page
+
+    def fetch(self) -> Idle | None:
+        if super().fetch() is None:
+            return None
+        now = time.monotonic()
+        if self._expires_at is None:
+            self._expires_at = now + (self._client.timeout or ANSWER_SECONDS)
+        if now < self._expires_at:
+            return Idle(self._expires_at - now)
+        path = self._connection.path if self._connection else ""
+        self.close()
+        raise Unavailable(f"{self._call.name}: timed out waiting for an answer", subject=path, remedy="try again")
 
 
 class RemoteIteration(Iteration[Value]):

@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import threading
 
 import pytest
 
@@ -12,6 +13,7 @@ from raftcluster.cli import output
 from raftcluster.config import history, remote
 from raftcluster.config.limits import CONFIG_VALUE_BYTES
 from raftcluster.internal import limits
+from raftcluster.internal.private import internals
 from raftcluster.internal.records import plain
 from tests.support.commands import run
 from tests.support.helpers import free_ports
@@ -118,3 +120,22 @@ def test_spaces_in_values_and_reasons_are_kept(config, command):
     assert command("log", "a").endswith('"x  y"  late.  Again\n')
     assert '"x  y"' in command("at", revision)
     assert '(unset)  "x  y"' in command("diff", 0)
+
+
+def test_listing_fails_if_the_node_stops_sending_pages(tmp_path, config, monkeypatch):
+    may_continue = threading.Event()
+
+    def stalling_pages(self, prefix):
+        yield ["first"]
+        may_continue.wait(30)
+        yield ["second"]
+
+    monkeypatch.setattr(type(config), "_key_pages", stalling_pages)
+    with raftcluster.Client(tmp_path / "node", timeout=2) as client:
+        pages = iter(internals(client.config).pages.keys(""))
+        try:
+            assert next(pages) == ["first"]
+            with pytest.raises(raftcluster.Unavailable, match="timed out"):
+                next(pages)
+        finally:
+            may_continue.set()
