@@ -48,5 +48,5 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
         )
     return (
         f"specify the node's directory with -C, or {launcher.how_to('start')}; "
-        "if it does not start, `raftcluster status` shows why"
+        f"if it does not start, `{launcher.run(launcher.me, 'status').line}` shows why"
     )

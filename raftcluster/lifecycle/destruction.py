@@ -43,7 +43,7 @@ from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
-from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.internal.system.launcher import local_command, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.api import administer, check_note, facts_of, read
@@ -242,11 +242,12 @@ class ClusterDestruction:
         if view is None or self._host.id not in view.live():
             return
         name = view.live()[self._host.id].name
-        remedy = f"run raftcluster members remove {name} first"
+        remedy = f"run {local_command(self._directory.path, 'members', 'remove', name)} first"
         if view.destruction is not None:
             if not self._can_sign(view):
                 return
-            remedy = "the cluster is being destroyed, including this host: run raftcluster destroy to wait for that"
+            destroy = local_command(self._directory.path, "destroy")
+            remedy = f"the cluster is being destroyed, including this host: run {destroy} to wait for that"
         elif len(view.live()) == 1:
             remedy = "it is the only member: run this command again without --this-host"
         text = f"{name} is a working member of cluster {node['cluster']}"

@@ -15,6 +15,7 @@ from raftcluster.cli import output
 from raftcluster.cli.common import Address, Duration, json_or_text
 from raftcluster.cli.config import Moment
 from raftcluster.cli.main import main
+from tests.support.commands import run
 
 
 def leaves(group: click.Group, path: tuple[str, ...] = ()) -> list[tuple[tuple[str, ...], click.Command]]:
@@ -102,6 +103,12 @@ def test_cli_exits_with_code_7_when_no_node_is_running(tmp_path: Path) -> None:
     assert json.loads(done.stdout)["error"]["code"] == "not-running"
     assert done.stderr.startswith("error: no node answers at ")
     assert done.stderr.count("\n") == 1
+
+
+def test_advice_for_a_stopped_node_names_its_directory(tmp_path: Path) -> None:
+    advice = run(tmp_path, "members").stderr
+    assert f"raftcluster -C {tmp_path} serve" in advice
+    assert f"raftcluster -C {tmp_path} status" in advice
 
 
 def test_no_command_takes_a_secret_on_the_command_line() -> None:

@@ -80,7 +80,7 @@ def test_destroy_can_wipe_one_host_without_destroying_the_cluster(tmp_path: Path
         # A working member is refused, before the prompt.
         for arguments in (CLEAR, CLEAR[:2], (*CLEAR[:2], "--dry-run")):
             refused = run(second, *arguments)
-            assert (refused.returncode, "raftcluster members remove mx1" in refused.stderr) == (4, True)
+            assert (refused.returncode, f"raftcluster -C {second} members remove mx1" in refused.stderr) == (4, True)
 
         # A host is removed while it is down. It does not count as joined, and stops once it reaches a member.
         cluster.stop(2)

@@ -115,12 +115,17 @@ class Launcher:
         return HostCommand(host, action, f"{action} the node", "", usual)
 
 
+def local_command(directory: str | os.PathLike[str], *arguments: str) -> str:
+    """Return the shell command that runs `raftcluster` on the node in `directory`, with -C if it needs that."""
+    return Launcher(directory=os.path.abspath(directory)).run("", *arguments).line
+
+
 def this_host_command(directory: str | os.PathLike[str]) -> str:
     """Return the shell command that deletes the node in `directory`, and the program if `push` installed it.
 
     Advice that continues with another command on this host must use `reuse_command` instead.
     """
-    return Launcher(directory=os.path.abspath(directory)).run("", "destroy", "--this-host").line
+    return local_command(directory, "destroy", "--this-host")
 
 
 def reuse_command(directory: str | os.PathLike[str]) -> str:
