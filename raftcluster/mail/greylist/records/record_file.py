@@ -247,7 +247,8 @@ def _csv_counters(packed: bytes) -> str:
 
 def _csv_formatter() -> Callable[[Iterable[object]], str]:
     """Return a function that formats cells as a line of CSV. `writerow` returns the result of its file's `write`."""
-    return csv.writer(SimpleNamespace(write=str), lineterminator="\n").writerow
+    echo: Any = SimpleNamespace(write=str)
+    return csv.writer(echo, lineterminator="\n").writerow
 
 
 def _lines(file: BinaryIO) -> Iterator[tuple[int, str]]:
