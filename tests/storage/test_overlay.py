@@ -167,6 +167,18 @@ class OverlayAgainstModel(RuleBasedStateMachine):
             self.operation(writes)
         self.scan(start, None, 1000)
 
+    @rule(writes=WRITES, undone=WRITES, start=KEYS)
+    def copy_returned_within_an_operation(
+        self, writes: list[tuple[bytes, bytes | None]], undone: list[tuple[bytes, bytes | None]], start: bytes
+    ) -> None:
+        """The gaps that an operation adopts must not hide the rows that its undo brings back."""
+        before = rows_of(self.model, start, None, 1000)
+        with self.view.pin() as tables:
+            self.operation(writes)
+            assert tables.scan_back("t", start, b"z", 1000) == before[::-1]
+        self.operation_undone(undone, start)
+        self.scan(b"", None, 1000)
+
     @invariant()
     def the_other_table_is_empty(self) -> None:
         assert self.view.scan("other") == []
@@ -192,6 +204,19 @@ def new_overlay() -> tuple[MemoryTables, Overlay, TableWriter]:
     store = MemoryTables(MemoryDisk(), auto=True)
     overlay = Overlay(store)
     return store, overlay, overlay.view("m", ["t"])
+
+
+@pytest.mark.parametrize("kind", [bytearray, memoryview])
+def test_scan_between_buffers_does_not_depend_on_checkpoints(kind):
+    store, overlay, view = new_overlay()
+    for key in (b"a", b"b", b"c"):
+        view.put("t", key, b"")
+    assert view.scan("t", kind(b"b"), kind(b"c")) == [(b"b", b"")]
+
+    store.checkpoint(overlay.freeze(1, b"a"), lambda result: None)
+    overlay.release()
+
+    assert view.scan("t", kind(b"b"), kind(b"c")) == [(b"b", b"")]
 
 
 def test_writes_made_during_a_checkpoint_stay_visible() -> None:
@@ -310,6 +335,25 @@ def test_forward_scans_do_not_reread_deleted_rows() -> None:
     # A new row within the deleted range must not be skipped.
     view.put("t", b"0500", b"again")
     assert view.scan("t", limit=1) == [(b"0500", b"again")]
+
+
+@pytest.mark.parametrize("has_gap", [False, True])
+def test_command_that_overflows_the_stack_in_a_write_is_rolled_back(has_gap):
+    _, overlay, view = new_overlay()
+    for number in range(GAP_ROWS if has_gap else 0):
+        view.delete("t", b"a%d" % number)
+    view.scan("t", b"a", b"b")
+    overlay.keep()
+
+    def write_forever(number):
+        view.put("t", b"b%d" % number, b"")
+        write_forever(number + 1)
+
+    with pytest.raises(RecursionError):
+        write_forever(0)
+    overlay.rollback()
+
+    assert view.scan("t") == []
 
 
 @pytest.mark.parametrize("reverse", [False, True])
