@@ -53,7 +53,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         ("health", "health no_answer", f"{NODE} {FEATURES}"),
         ("members", "members", f"{NODE} {FEATURES}"),
         ("status", "status no_answer status_screen step_lines", f"{NODE} {FEATURES}"),
-        ("config get a/b", "config", NODE),
+        ("config get a/b", "config listing", NODE),
     ],
     ids=["version", "help", "health", "members", "status", "config"],
 )

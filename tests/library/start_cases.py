@@ -91,6 +91,10 @@ LEFT_OUT = {
         quarantine: hold release_many upload
         status: metrics
     """),
+    "It gives the command line the result of a call that has a case, page by page.": _paths("""
+        config.pages: at diff keys log
+        quarantine: search_forward
+    """),
     "It is an operator's procedure, with preconditions and waits of its own.": _paths("""
         : backup bury destroy give_up_vote logs transfer verify watch_status
         : desk_links revoke_web_tokens web_token withdraw_desk_link
