@@ -179,6 +179,11 @@ class Site:
             self.admin.greylist.lists.add_all(part, deadline=SECONDS)
         return entries
 
+    def remove_entries(self, entries: list[dict[str, str]]) -> None:
+        remove = self.handle.greylist.lists.aremove
+        rest = iter(entries)
+        concurrently(lambda: remove(**next(rest), deadline=SECONDS), len(entries))
+
     def add_triplets(self, count: int = 50) -> list[Mail]:
         mails = [self.mail() for _ in range(count)]
         for part in _batches(mails):

@@ -98,6 +98,8 @@ def time_tasks(site: Site, path: str, case: Case) -> Timing:
         return time.perf_counter() - start
 
     seconds = asyncio.run(all_tasks())
+    if path.startswith("greylist.lists.add"):  # The lists have no room for the entries of all runs.
+        site.remove_entries([entry for arguments in calls for entry in arguments.get("entries", [arguments])])
     if len(timeouts) == len(calls):
         raise timeouts[0]
     return Timing(seconds / (len(calls) - len(timeouts)), timeouts=len(timeouts))
