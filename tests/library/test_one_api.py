@@ -197,6 +197,8 @@ def make_call(method, path: str, arguments: dict):
             return [list(each) if isinstance(each, tuple | range) else each for each in given]
         if path == "logs":
             return [each for batch in result for each in batch.entries]
+        if path == "greylist.records.forgetting":
+            return list(result)[-1]  # Every log entry advances the search, so the steps before the result vary.
         return list(islice(result, 1 if path in ENDLESS else None)) if isinstance(result, Iterator) else result
 
 
