@@ -51,7 +51,7 @@ def as_table(
 ) -> None:
     """Print the records as a table, with one column for each field in `columns`. The first rows set the widths.
 
-    `foreign` names the fields whose text comes from strangers, and must not be able to imitate a gap between columns.
+    `foreign` names the fields whose text is untrusted, and must not be able to imitate a gap between columns.
     `remark` names a field that few records have. It comes last, and has a title only if one of the first rows has it.
     `if_empty` is printed instead of a table without rows.
     """

@@ -43,7 +43,7 @@ HEADLINE: Final = Section(
     ("worker-1", "worker-defaults", "acheck", "many-defaults", "serve"),
     summaries.headline,
 )
-"""This is the only section that repeats figures of others."""
+"""The only section that repeats figures from the other sections."""
 SECTIONS: Final = (
     HEADLINE,
     Section(PERFORMANCE_PAGE, "postgrey", summaries.POSTGREY_CASES, summaries.beside_postgrey),
