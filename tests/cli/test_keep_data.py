@@ -40,7 +40,8 @@ def wait_until_alone(node):
     def is_alone():
         with suppress(RaftclusterError):
             status = node.client.status()
-            return status["policy"] and status["leader"] and len(status["members"]) == 1
+            # While the former member closes, its status has no keys of extensions.
+            return status.get("policy") and status["leader"] and len(status["members"]) == 1
         return False
 
     eventually(is_alone, SECONDS, f"{node.name} runs alone")

@@ -64,10 +64,10 @@ def test_member_removal_reports_how_many_messages_would_be_lost(
             if len(intact) == 1:
                 only[intact[0]] += 1
         for name, number in only.items():
-            with pytest.raises(Rejected) as caught:
+            with pytest.raises(TryAgain) as caught:
                 nodes[0].members.remove(name, wait_s=0)
             assert caught.value.message == f"held messages that would be lost with {name}: {number}"
-        with pytest.raises(Rejected, match="--force accepts the loss"):
+        with pytest.raises(TryAgain, match="--force accepts the loss"):
             nodes[0].members.replace("mx2", "mx3", wait_s=0)
 
         cluster.stop(2)
