@@ -20,7 +20,7 @@ from raftcluster import Consistency, Node, Tables
 from raftcluster.codec import Value
 from raftcluster.consensus.ports import Timing
 from raftcluster.consensus.replica import Replica
-from raftcluster.errors import Rejected, StorageRefusal, Unavailable
+from raftcluster.errors import RaftclusterError, Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.own_state import reading_own_state
 from raftcluster.membership.api import read
@@ -75,10 +75,10 @@ def die_in_rejoin(path: Path, failpoint: str) -> None:
     assert child.process.wait() == -signal.SIGKILL, child.tail()
 
 
-def refusal(path: Path) -> Rejected:
+def refusal(path: Path, expected: type[RaftclusterError] = Rejected) -> RaftclusterError:
     """The refusal of a `rejoin` that leaves the directory as it was."""
     before = content(path)
-    with pytest.raises(Rejected) as refused:
+    with pytest.raises(expected) as refused:
         raftcluster.rejoin(path)
     assert content(path) == before
     return refused.value
@@ -191,16 +191,24 @@ def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monkey
         assert error.code == "pin"
         assert "members replace mx2 mx2" in error.remedy
 
+        def give_directory_to(user: int) -> None:
+            for each in (path, *path.rglob("*")):
+                os.chown(each, user, -1)
+
+        # Root may run `rejoin` in another user's directory, but may not start the node there.
         owner = os.geteuid() or 4711
-        for each in (path, *path.rglob("*")):
-            os.chown(each, owner, -1)
+        give_directory_to(owner)
         # With the new certificate half stored, with the old data half aside, with the new data half in place.
         for failpoint in ("file.rename.after:8", f"{MOVE}:2", "file.rename.after:2", MOVE):
             die_in_rejoin(path, failpoint)
+        assert {each.stat().st_uid for each in path.rglob("*")} == {owner}
+        give_directory_to(os.geteuid())
         with pytest.raises(StorageRefusal, match="`raftcluster rejoin` was started"):
             cluster.start(2)
+        give_directory_to(owner)
         done = json.loads(command(path).stdout)
         assert {each.stat().st_uid for each in path.rglob("*")} == {owner}
+        give_directory_to(os.geteuid())
         assert content(Path(done["former_data"]) / "log") == content(removed / "log")
         assert cluster.start(2).id == done["node_id"]
         wait_until_all_vote(cluster)
@@ -217,7 +225,7 @@ def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monkey
 
         cluster.stop(1)
         monkeypatch.setattr(join_protocol, "PROGRESS_INTERVAL", 2.0)
-        error = refusal(cluster.path(1))
+        error = refusal(cluster.path(1), Unavailable)
         assert error.code == "no-quorum"
         assert "raftcluster recover" in error.remedy
         cluster.stop(0)
