@@ -126,6 +126,12 @@ class LocalNode:
             "members": rows,
         }
 
+    def wait_ready(self, seconds: float) -> None:
+        """Return at once, because `LocalHost` applies each command as it is proposed."""
+
+    def overview(self) -> dict[str, Value]:
+        return {"members": []}
+
     def transfer(self, node: str | None = None, *, reason: str = "", author: str = "") -> str:
         if node is not None:
             raise Rejected(f"{node} is not a voter", subject=node, remedy="wait until it has caught up")

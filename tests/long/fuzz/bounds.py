@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Callable
 from types import FrameType
@@ -36,10 +37,13 @@ def counted(run: Callable[[bytes], object], data: bytes, bound: int = 0) -> int:
             if calls == bound:
                 raise CallLimitExceeded(f"more than {bound} calls for {len(data)} bytes")
 
-    before = sys.getprofile()
+    before, was_collecting = sys.getprofile(), gc.isenabled()
+    gc.disable()  # The finalizers of what earlier work has left behind are no cost of this input.
     sys.setprofile(count)
     try:
         run(data)
     finally:
         sys.setprofile(before)
+        if was_collecting:
+            gc.enable()
     return calls

@@ -35,8 +35,10 @@ def surface(name: str) -> Callable[[bytes], object]:
     return run
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize("name", corpus.SURFACES)
+# Each push replays the inputs for the control socket, because a new call needs a method of the fake node.
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=() if name == "control" else pytest.mark.nightly) for name in corpus.SURFACES]
+)
 def test_fuzz_corpus_runs_within_resource_limits(name: str) -> None:
     run, inputs = surface(name), corpus.inputs(name)
     assert len(corpus.kept(name)) > 5

@@ -181,6 +181,7 @@ class _ScriptedStream:
     def __init__(self, answers: Iterable[Any]) -> None:
         self.answers = iter(answers)
         self.heard: list[Any] = []
+        self.greeting: dict[str, Any] = {}  # Like that of a joiner of 1.0, which has to pass the most checks.
 
     def send(self, value: Any, timeout: float = 0.0) -> None:
         """Accept one `progress` message, and then act as a closed connection."""
