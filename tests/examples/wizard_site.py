@@ -55,6 +55,7 @@ class Product:
         self.name = f"mx{number}"
         self.folder = folder / self.name
         self.directory = self.folder / "node"
+        self.log = self.folder.with_suffix(".log")
         self.ip = f"127.0.0.{10 + number}"
         self.port, self.smtp_port = free_ports(2)
         self.failpoint = ""
@@ -68,8 +69,7 @@ class Product:
             environment[failpoints.VARIABLE] = failpoint
         words = [str(self.folder), "run", self.name, f"{self.ip}:{self.port}", "--smtp", str(self.smtp_port)]
         words += ["--release", f"127.0.0.1:{self._release_port}"]
-        log = self.folder.with_suffix(".log")
-        self.child = Child(self.name, [sys.executable, "-c", ARMABLE, *words], log, env=environment, pipes=True)
+        self.child = Child(self.name, [sys.executable, "-c", ARMABLE, *words], self.log, env=environment, pipes=True)
         self.failpoint = failpoint
         self.is_down = False
 
