@@ -130,6 +130,12 @@ class Machine:
     ) -> None:
         self.power_off()
 
+    def has_written(self, path: str) -> bool:
+        """Return whether this file is the machine's own, and does not merely show through from the real host."""
+        assert self._plug is not None
+        upper = f"/proc/{self._plug.process.pid}/root{self._folder}/upper"
+        return path.startswith(("/run/", "/dev/")) or os.path.lexists(upper + path)
+
     def _booted(self) -> int:
         assert self._plug is not None
         assert self._plug.alive()

@@ -14,9 +14,8 @@ from tests.e2e.machines import Machine
 TOKEN: Final = r"rc1\.[0-9A-Za-z]{8,}\.[0-9A-Za-z_-]{16,}\."
 PAUSE_SECONDS: Final = 0.01
 PLACES: Final = ("/etc", "/opt/raftcluster", "/var/lib", "/var/log", "/root", "/home", "/run", "/tmp/raftcluster-*")
-"""Below /tmp also lies what other tests of this machine write meanwhile."""
-NOT_SEARCHED: Final = (".pyenv", ".cache", ".npm", "raftcluster-chaos-*")
-"""A machine's root is an overlay of this host's, so it also shows the tokens of a chaos run that goes on meanwhile."""
+NOT_SEARCHED: Final = (".pyenv", ".cache", ".npm")
+"""Large folders of the real host, which would only slow the search down."""
 
 
 class Watch:
@@ -68,4 +67,5 @@ def files(machine: Machine, *patterns: str, since: str) -> list[str]:
     found = ["find", *PLACES, "-xdev", *map(repr, apart), "-type", "f", "-cnewer", since, "-print0"]
     grep = ["xargs", "-0", "-r", "grep", "-lEa", "--", "|".join(patterns)]
     script = f'{" ".join(found)} 2>/dev/null | {" ".join(grep[:-1])} "$1" || :'
-    return machine.output_of("sh", "-c", script, "sh", grep[-1]).split()
+    # A machine's root is an overlay of this host's, so it also shows what other tests write meanwhile.
+    return list(filter(machine.has_written, machine.output_of("sh", "-c", script, "sh", grep[-1]).split()))

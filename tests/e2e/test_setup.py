@@ -146,7 +146,7 @@ def test_leak_scanner_finds_secrets_in_arguments_environment_and_files(tmp_path:
 
         eventually(shown, what="a process that shows it for half a second is looked at")
         site.admin.write("/var/lib/left-behind", f"the password is {PASSWORD}")
-        with tempfile.TemporaryDirectory(prefix="raftcluster-chaos-", dir="/tmp") as of_another_test:
+        with tempfile.TemporaryDirectory(prefix="raftcluster-", dir="/tmp") as of_another_test:
             Path(of_another_test, "token").write_text(PASSWORD)  # The machine sees this file, but did not write it.
             assert secrets.files(site.admin, PASSWORD, secrets.TOKEN, since=MARK) == ["/var/lib/left-behind"]
 
