@@ -47,6 +47,11 @@ class Attempt(NamedTuple):
     recipient: str
 
 
+def extensions_of(node: Any) -> dict[str, Any]:
+    """Return a node's extensions by name. The compared weeks also run under 1.0, where the attribute is public."""
+    return {each.name: each for each in (node.extensions if hasattr(node, "extensions") else node._extensions)}
+
+
 class DeskSite:
     """The argument `at` is the number of the node that is asked."""
 
@@ -60,7 +65,7 @@ class DeskSite:
         self._postfix = []
         self._routes = []
         for node in cluster:
-            extensions: dict[str, Any] = {extension.name: extension for extension in node._extensions}
+            extensions = extensions_of(node)
             policy = extensions["policy"]
             policy.settings = PolicySettings("inet:127.0.0.1:0", PATIENCE_SECONDS)
             running.enter_context(policy.serving(lambda: None))

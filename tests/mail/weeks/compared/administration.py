@@ -7,8 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
-from raftcluster import Mail, move_in
-from raftcluster.internal.incomplete import report_of
+from raftcluster import Mail, RaftclusterError, move_in
 from tests.mail.weeks import week
 from tests.mail.weeks.compared.zones import BLOCK_LIST, EMPTY_BLOCK_LIST
 from tests.mail.weeks.desk_site import DAY, HOUR
@@ -89,9 +88,12 @@ def move(greylist: Any, database: Database, folder: Path, *, has_lists: bool, ke
         (folder / name).write_text(text if has_lists else "")
     config = folder / "config"
     config.write_text(database.config)
-    report = report_of(
-        move_in, greylist, database.predecessor, database.path, config=config, keep_settings=keep_settings
-    )
+    try:
+        report = move_in(greylist, database.predecessor, database.path, config=config, keep_settings=keep_settings)
+    except RaftclusterError as error:
+        if type(error).__name__ != "Incomplete":  # 1.0 has no such class, and returns the report.
+            raise
+        report = error.result
     return {name: value for name, value in report.items() if isinstance(value, int)}
 
 

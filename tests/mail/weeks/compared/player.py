@@ -9,6 +9,7 @@ import gc
 import gzip
 import json
 import logging
+import os
 import sys
 import tempfile
 from contextlib import ExitStack
@@ -28,7 +29,8 @@ def main(transcripts: Path, seeds: list[int]) -> None:
     assert Path(native.__file__).is_relative_to(Path.cwd()), f"the wrong version was imported: {native.__file__}"
     assert native.is_turned_off() or native.EXTENSION, f"the C extension is {native.EXTENSION_STATE}"
     logging.basicConfig(level=logging.ERROR)
-    tempfile.tempdir = memory()
+    # A node on tmpfs logs an error, unless TMPDIR says that its directory is a temporary one.
+    os.environ["TMPDIR"] = tempfile.tempdir = memory() or tempfile.gettempdir()
     with ExitStack() as running:
         folder = Path(running.enter_context(tempfile.TemporaryDirectory(prefix="raftcluster-weeks-")))
         sites = Sites(surroundings, folder, running)

@@ -32,7 +32,7 @@ from raftcluster.testing import Cluster
 from tests.mail.weeks.compared import surroundings
 from tests.mail.weeks.compared.surroundings import START, Part, Surroundings
 from tests.mail.weeks.compared.zones import Zones
-from tests.mail.weeks.desk_site import HOUR, DeskSite, pretend_member_address
+from tests.mail.weeks.desk_site import HOUR, DeskSite, extensions_of, pretend_member_address
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.policy_client import PolicyClient, request
 
@@ -186,7 +186,7 @@ class ComparedSite(DeskSite):
 
     def ask_policy(self, at: int, mails: Sequence[Mail], **attributes: str) -> list[str]:
         """Return the policy server's actions for mails that arrive at once, each on a connection of its own."""
-        server = next(each for each in self.cluster[at]._extensions if each.name == "policy").server
+        server = extensions_of(self.cluster[at])["policy"].server
         with ExitStack() as connected:
             clients = [connected.enter_context(PolicyClient(server.address)) for _ in mails]
             for client, mail in zip(clients, mails, strict=True):

@@ -318,6 +318,8 @@ class Week:
                 self._note(f"{who}{way} {mail!a} {options}", site.check(greylist, way, mail, **options))
             else:
                 mails = chance.choice([[mail], [mail], [mail], (mail,), mail, [], None, "mails"])
+                if options:  # If two arguments are invalid, the error may name either.
+                    mails = [mail]
                 self._note(f"{who}{way} {mails!a} {options}", site.check_list(greylist, way, mails, **options))
 
     def _name_server(self, senders: list[Sender]) -> Any:
