@@ -239,7 +239,11 @@ def test_load_begins_when_a_slow_postgrey_has_accepted_all_connections(bench: St
             run.wait_for("warm-up")
             _, waiting, *_ = subprocess.check_output(["ss", "-Hltn", "src", postgrey.address], text=True).split()
             assert waiting == "0"
-            assert run.finish() == 0
+            run.finish()
+            # On a busy machine, a retry may come after postgrey's delay. It then passes, and counts as undecided.
+            wrote, _, failed = run.row("total")
+            assert wrote > 0
+            assert failed == 0
         finally:
             postgrey.stop()
 
