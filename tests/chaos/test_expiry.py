@@ -46,7 +46,7 @@ def switched_off(folder: Path, size: int, end: Callable[[Served], object] = Serv
     with ServedCluster(folder, size, Dated) as cluster:
         for _ in range(size - 1):
             cluster.grow()
-        cluster.nodes[0].client.config.set("kept", 7)
+        retried(lambda: cluster.nodes[0].client.config.set("kept", 7), "the first change")
         eventually(cluster.settled, SECONDS)
         for node in cluster.nodes:
             end(node)
