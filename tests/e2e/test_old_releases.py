@@ -74,10 +74,10 @@ def test_old_member_and_new_member_refuse_each_other_and_say_why(nodes: list[Pro
         with pytest.raises(raftcluster.Unavailable, match=r"runs raftcluster 0\.9\.1 cannot be") as caught:
             node.wait_ready(3)
         assert UPGRADE_REMEDY in caught.value.remedy
-        eventually(lambda: UPGRADE_REMEDY in json.dumps(node.status()["next_step"]), SECONDS, "the new node's status")
+        eventually(lambda: UPGRADE_REMEDY in str(node.status()["next_step"]), SECONDS, "the new node's status")
         for peer in old:
             eventually(lambda peer=peer: UPGRADE_REMEDY in peer.children[-1].log.read_text(), SECONDS, "an old log")
-            eventually(lambda peer=peer: UPGRADE_REMEDY in json.dumps(peer.do("call", "status")), SECONDS, "its status")
+            eventually(lambda peer=peer: UPGRADE_REMEDY in str(peer.do("call", "status")), SECONDS, "its status")
         assert [row["name"] for row in node.status()["members"] if row["linked"]] == [upgraded.name]
     old[0].do("use", next(MARKS))
 
