@@ -223,6 +223,7 @@ def _to_action(text: str, master: str) -> Action:
             set_lines(trial, FORMER_LIST.replace(PRINTED, f"{text}, {PRINTED}"))
         else:
             (check,) = re.findall(r"(?m)^check_policy_service .*", text)
-            set_lines(trial, FORMER_LIST.replace(PRINTED, check))
+            # The recipes for containers name other addresses than that of the trial's node.
+            set_lines(trial, FORMER_LIST.replace(PRINTED, re.sub(r"inet:[\w.-]+:\d+", "inet:127.0.0.1:10023", check)))
 
     return apply
