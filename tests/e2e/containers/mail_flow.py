@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from datetime import UTC, datetime
 
 from tests.e2e.daemons.postfix import DOMAIN
 from tests.e2e.hosts import Hosts
@@ -39,7 +40,10 @@ def all_mail_is_checked(hosts: Hosts, servers: Sequence[str], origin: int = 1) -
 
     def keep_offering(server: str) -> None:
         while not ending.wait(PAUSE_SECONDS):
-            replies[server].append(offer_new_mail(hosts, server, origin))
+            began = datetime.now(UTC)
+            replies[server].append(reply := offer_new_mail(hosts, server, origin))
+            if reply != GREYLISTED:  # The times show which part of the nodes' logs explains it.
+                print(f"{server} said {reply} between {began:%T.%f} and {datetime.now(UTC):%T.%f}")
 
     def wait_for_more_replies() -> None:
         counts = {server: len(replies[server]) for server in servers}
