@@ -96,16 +96,16 @@ def root_of(machine):
 
 
 def update_checkout(machine, release=None):
-    """Put in the sources of this checkout or of a release. The files for containers are always those of today."""
+    """Put in the sources of this checkout or of a release, each with its own files for containers."""
     root = root_of(machine)
     for folder in checkout.LIBRARY:
         shutil.rmtree(root / folder, ignore_errors=True)
     if release:
         releases.extract(release, root)
+        return
     for file in checkout.files():
-        if not release or file.is_relative_to(FOLDER) or file.name == ".dockerignore":
-            (root / file).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(checkout.ROOT / file, root / file)
+        (root / file).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(checkout.ROOT / file, root / file)
 
 
 def start_cluster(machine):
