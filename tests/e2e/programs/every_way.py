@@ -1,4 +1,4 @@
-"""A program of any release from 0.4 on that calls its node in every way: `python every_way.py WORKERS CONTROL`.
+"""A program that calls its node in every way: `python every_way.py WORKERS CONTROL`.
 
 It does so for each word on standard input, and prints the word if all answers were right.
 """
@@ -35,11 +35,6 @@ def check_mail(worker: Worker, word: str) -> None:
     assert [verdict.reason for verdict in verdicts] == ["early", "new"] * (LONG_LIST // 2)
 
 
-def value_of(record: Any) -> Any:
-    """Return the value of a change or an entry, which is a dictionary in release 1.0."""
-    return record["value"] if isinstance(record, dict) else record.value
-
-
 def read_streams(caller: Worker | Client, prefix: str) -> None:
     """Watch and list more bytes, and then more items, than a stream's window holds."""
     values = [bytes(600_000)] * 3 + list(range(150))
@@ -48,8 +43,8 @@ def read_streams(caller: Worker | Client, prefix: str) -> None:
     with caller.config.watch(prefix, since=caller.config.revision()) as watch:
         for some in (changes[:2], changes[2:3], changes[3:-1], changes[-1:]):
             revision = caller.config.transact([], some, deadline=SECONDS)
-        assert list(map(value_of, islice(watch, len(values)))) == values
-    assert list(map(value_of, caller.config.at(revision, prefix).values())) == values
+        assert [change.value for change in islice(watch, len(values))] == values
+    assert [entry.value for entry in caller.config.at(revision, prefix).values()] == values
     assert caller.config.keys(prefix) == keys
 
 

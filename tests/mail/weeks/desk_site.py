@@ -48,8 +48,7 @@ class Attempt(NamedTuple):
 
 
 def extensions_of(node: Any) -> dict[str, Any]:
-    """Return a node's extensions by name. The compared weeks also run under 1.0, where the attribute is public."""
-    return {each.name: each for each in (node.extensions if hasattr(node, "extensions") else node._extensions)}
+    return {each.name: each for each in node._extensions}
 
 
 class DeskSite:

@@ -16,7 +16,6 @@ from pathlib import Path
 import httpx
 
 from tests.released.programs.pauses import SECONDS, Computer, Program
-from tests.released.releases import AFTER_1_0, NEWEST
 from tests.support.children import Child
 from tests.support.helpers import eventually
 
@@ -71,10 +70,6 @@ def connect(server: Child, port: int) -> socket.socket:
     return eventually(attempt, SECONDS, f"{server.name} listens")
 
 
-def single_node(released: Path) -> dict[str, str]:
-    return {"main.py": blocks(released, "class Starts(")}
-
-
 def run_main(computer: Computer) -> list[str]:
     return computer.run("python main.py")
 
@@ -112,18 +107,15 @@ with raftcluster.Node.open("data", machines=[Messages()]) as node:
             messages.send("anna")
     except RateExceeded:
         print("refused")
+    print(messages.used("anna", 60), messages.used("anna", 3600))
 """
-"""The manual has only the class, so this sends one message too many."""
-USED_BY_WINDOW = '    print(messages.used("anna", 60), messages.used("anna", 3600))\n'
-USED_BY_KEY = '    print(messages.used("minute/anna"), messages.used("hour/anna"))\n'
-"""These print what each limit has counted. Up to release 1.0, each limit needs a key of its own."""
+"""The manual has only the class, so this sends one message too many, and prints what each limit has counted."""
 
 
 def two_limits(released: Path) -> dict[str, str]:
     imports = "from raftcluster.objects import RateLimit, command\n"
     sources = docstring_blocks(released / "raftcluster/objects/rate_limit.py")
-    used = USED_BY_WINDOW if NEWEST in AFTER_1_0 else USED_BY_KEY
-    return {"main.py": imports + only_block(sources, "class Messages(") + WITH_MESSAGES + used}
+    return {"main.py": imports + only_block(sources, "class Messages(") + WITH_MESSAGES}
 
 
 def product(released: Path) -> dict[str, str]:
@@ -162,21 +154,6 @@ with raftcluster.Node.open("/var/lib/jobs", extensions=[Watchdog]) as node:
     print(list(Jobs(node).overdue()))
 """
 """The manual's program prints nothing, so this prints the jobs that have become late since its last run."""
-
-
-def tutorial(released: Path) -> dict[str, str]:
-    return {"limits.py": blocks(released, LIMITS), "host.py": blocks(released, "for line in sys.stdin")}
-
-
-def type_into_three_hosts(computer: Computer) -> list[str]:
-    if computer.is_new:
-        make_secret(computer)
-    hosts = [computer.start(f"python host.py {name}") for name in ("mx1", "mx2", "mx3")]
-    printed = [host.line(SECONDS) for host in hosts]
-    for host in hosts:
-        host.tell("anna 30")
-        printed.append(host.line(SECONDS))
-    return printed
 
 
 def add_to_group(computer: Computer) -> list[str]:
@@ -229,14 +206,10 @@ _LEFT_BY_OBJECTS = ["90 ['anna'] ['192.0.2.2']", "urgent.pdf", "nightly.pdf", "b
 _ONE_OF_TWO = ["action=DUNNO", "action=450 4.7.1 Too many recipients in the last hour, try again later"]
 
 PROGRAMS = {
-    "single-node": Program(single_node, run_main, [["1"], ["2"], ["3"], ["4"]], last_in="1.0.0"),
     "objects": Program(objects, run_main, [["90 [] []"]] + [_LEFT_BY_OBJECTS] * 3),
     "two-limits": Program(two_limits, run_main, [["refused", "5 5"]] * 4),
     "product": Program(product, use_product, [["app1.example.org voter"]] * 4),
     "watchdog": Program(watchdog, use_product, [["[]"]] + [["['backup']"]] * 3),
-    "tutorial": Program(
-        tutorial, type_into_three_hosts, [["ready", "ready", "ready", "70", "40", "10"]] * 4, last_in="1.0.0"
-    ),
     "groups": Program(
         partial(example, "groups.py"), add_to_group, [["day0"], ["day0"], ["day0", "day7"], ["day0", "day372", "day7"]]
     ),

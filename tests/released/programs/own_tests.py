@@ -15,33 +15,7 @@ from tests.support.checkout import ROOT
 
 _TESTS = ("tests/examples", "tests/e2e/test_web_service.py")
 _PROGRAMS = ("README.md", "docs", "examples", "tests/support/digest_site.py", "tests/support/python_pages.py")
-_FIELDS_IN_THE_DIGEST = """
-    address captured from_header id malware messages next number recipients revision sender state subject value
-"""
-_TWO_LIMITS = """
-    class Messages(RateLimit, name="messages"):
-        @command
-        def send(self, user: str) -> None:
-            self.take(f"minute/{user}", limit=5, seconds=60)
-            self.take(f"hour/{user}", limit=100, seconds=3600)
-"""
-"""The example in the docstring of `RateLimit` in 1.0. Its test would otherwise run that of this checkout."""
-
-_FROM_1_0 = [
-    ("tests/examples/test_objects_guide.py", "inspect.cleandoc(RateLimit.__doc__)", repr(_TWO_LIMITS)),
-    ("tests/examples/test_objects_guide.py", "(raftcluster.Rejected) as refusal", "(raftcluster.TryAgain) as refusal"),
-    ("tests/examples/test_examples.py", ", lab=True", ""),
-    ("tests/examples/test_watchdog.py", 'Rejected, match="no method"', 'Exception, match="may not call"'),
-    ("examples/digest/digest.py", "FoundMessageDict", "FoundMessage"),
-    *(("examples/digest/digest.py", f'["{field}"]', f".{field}") for field in _FIELDS_IN_THE_DIGEST.split()),
-    ("examples/digest/digest.py", "['captured']", ".captured"),
-    (
-        "docs/python/your-own-class.md",
-        "outcomes = batch.call()",
-        "from raftcluster import Incomplete\ntry:\n    batch.call()\nexcept Incomplete:\n    outcomes = batch.outcomes",
-    ),
-]
-_UPGRADE_STEPS = {"1.0.0": _FROM_1_0}
+_UPGRADE_STEPS: dict[str, list[tuple[str, str, str]]] = {}
 """The edits that the changelog's steps ask for, by release. Each has its file, the released text, and the new text."""
 
 

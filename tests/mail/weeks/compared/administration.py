@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
-from raftcluster import Mail, RaftclusterError, move_in
+from raftcluster import Incomplete, Mail, move_in
 from tests.mail.weeks import week
 from tests.mail.weeks.compared.zones import BLOCK_LIST, EMPTY_BLOCK_LIST
 from tests.mail.weeks.desk_site import DAY, HOUR
@@ -90,9 +90,7 @@ def move(greylist: Any, database: Database, folder: Path, *, has_lists: bool, ke
     config.write_text(database.config)
     try:
         report = move_in(greylist, database.predecessor, database.path, config=config, keep_settings=keep_settings)
-    except RaftclusterError as error:
-        if type(error).__name__ != "Incomplete":  # 1.0 has no such class, and returns the report.
-            raise
+    except Incomplete as error:
         report = error.result
     return {name: value for name, value in report.items() if isinstance(value, int)}
 
