@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import os
 import signal
@@ -16,6 +15,7 @@ import psutil
 
 from tests.chaos.network import Network
 from tests.chaos.volumes import Volume
+from tests.support import fake_clock
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
@@ -27,13 +27,8 @@ STATE_SECONDS = 30.0
 
 def clock_variables(clock: Path) -> dict[str, str]:
     """Return the environment of a process whose wall clock is off by what the file `clock` says."""
-    found = importlib.util.find_spec("libfaketime")
-    assert found is not None, "libfaketime is installed"
-    assert found.origin is not None, "libfaketime is installed"
-    library = Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
-    assert library.exists(), library
     return {
-        "LD_PRELOAD": str(library),
+        "LD_PRELOAD": fake_clock.preload(),
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import shutil
 import sys
 import time
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster.errors import RaftclusterError
+from tests.support import fake_clock
 from tests.support.helpers import eventually
 from tests.support.served import SECONDS, Served, ServedCluster, retried
 
@@ -31,11 +31,7 @@ class Dated(Served):
     failpoint = ""
 
     def command(self) -> list[str]:
-        found = importlib.util.find_spec("libfaketime")
-        assert found is not None, "libfaketime is installed"
-        assert found.origin is not None, "libfaketime is installed"
-        library = Path(found.origin).parent / "vendor/libfaketime/src/libfaketime.so.1"
-        variables = [f"LD_PRELOAD={library}", f"FAKETIME=+{self.day}d"]
+        variables = [f"LD_PRELOAD={fake_clock.preload()}", f"FAKETIME=+{self.day}d"]
         variables += ["FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_DISABLE_SHM=1", "NO_FAKE_STAT=1"]
         variables += [f"RAFTCLUSTER_FAILPOINT={self.failpoint}"] if self.failpoint else []
         return ["env", *variables, sys.executable, "-P", "-c", SERVE, *super().command()[4:]]

@@ -5,7 +5,6 @@ Something is wrong with each of them, and the command that is printed must mend 
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import sys
 import textwrap
@@ -21,6 +20,7 @@ from tests.e2e.daemons import ssh
 from tests.e2e.hosts import Hosts
 from tests.e2e.machines import Machine
 from tests.e2e.node import COMMAND
+from tests.support import fake_clock
 from tests.support.helpers import eventually
 from tests.support.python_pages import PRODUCT_FILES
 
@@ -85,13 +85,6 @@ def show(found: dict[tuple[str, str], dict[str, str]]) -> None:
         print(f"{host}: {check}: {row['said']}\n    {row['remedy']}")
 
 
-def faketime() -> Path:
-    found = importlib.util.find_spec("libfaketime")
-    assert found is not None
-    assert found.origin is not None
-    return Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
-
-
 def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(site: PreflightMachines) -> None:
     _, two, three, four = site.machines.values()
     hosts = ("mx2.test", "mx3.test", "mx4.test")
@@ -104,9 +97,10 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     # Something is wrong with each of them.
     assert two.run("nft", FIREWALL).returncode == 0
     two.write("/etc/hosts", "127.0.0.1 localhost\n")
-    three.write("/root/.ssh/environment", f"LD_PRELOAD={faketime()}\nFAKETIME=+90s\nFAKETIME_DONT_FAKE_MONOTONIC=1\n")
+    clock = f"LD_PRELOAD={fake_clock.preload()}\nFAKETIME=+90s\nFAKETIME_DONT_FAKE_MONOTONIC=1\n"
+    three.write("/root/.ssh/environment", clock)
     three.output_of("mount", "-t", "tmpfs", "tmpfs", "/var/lib")
-    four.output_of("sh", "-c", "rm -rf /usr/bin/python3*")
+    four.output_of("sh", "-c", "rm -rf /usr/bin/python3* /usr/local/bin/python3*")
     four.output_of("rm", "/root/.ssh/authorized_keys")
     code, report, said = site.command("preflight", *hosts)
     assert code == 16
