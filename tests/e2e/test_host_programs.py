@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import os
 import smtplib
+import subprocess
 import sys
-import sysconfig
 import threading
+import tomllib
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -28,6 +29,7 @@ from tests.support.helpers import SEED, eventually
 from tests.support.served import SECONDS, Served, ServedCluster, retried
 from tests.support.varied_mail import varied_mail
 
+DEBIAN_PYTHON = "/usr/bin/python3"
 PORT = 8000
 PROCESSES = 2
 CONNECTIONS = 100
@@ -59,6 +61,17 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         yield only
 
 
+@pytest.fixture(scope="module")
+def debian_packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The library's dependencies for Debian's Python, which uWSGI and pymilter use. That of the tests may be newer."""
+    folder = tmp_path_factory.mktemp("packages")
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    options = ["--quiet", f"--target={folder}", f"--constraint={ROOT / 'constraints.txt'}"]
+    command = [sys.executable, "-m", "pip", "--python", DEBIAN_PYTHON, "install", *options, *dependencies]
+    subprocess.run(command, check=True)
+    return folder
+
+
 @pytest.fixture
 def host() -> Iterator[Hosts]:
     """One host, whose end is that of all processes that a server has forked there."""
@@ -67,9 +80,9 @@ def host() -> Iterator[Hosts]:
 
 
 @contextmanager
-def serving(host: Hosts, command: list[str], node: Served, folder: Path) -> Iterator[Child]:
-    """Run a program that listens at `PORT`. Debian's own Python gets the packages of this one."""
-    packages = f"{PROGRAMS}:{ROOT}:{sysconfig.get_path('platlib')}"
+def serving(host: Hosts, command: list[str], node: Served, folder: Path, debian_packages: Path) -> Iterator[Child]:
+    """Run a program that listens at `PORT`."""
+    packages = f"{PROGRAMS}:{ROOT}" if command[0] == sys.executable else f"{PROGRAMS}:{ROOT}:{debian_packages}"
     environment = {**os.environ, "HOME": str(folder), "PYTHONPATH": packages, "WORKER_SOCKET": str(socket_of(node))}
     child = Child("the server", host.command(1, command), folder / "server.log", env=environment)
     try:
@@ -84,7 +97,9 @@ def set_delay(node: Served, seconds: int) -> None:
 
 
 @pytest.mark.parametrize("server", WEB_SERVERS)
-def test_every_web_server_process_can_greylist_mail(server: str, node: Served, host: Hosts, tmp_path: Path) -> None:
+def test_every_web_server_process_can_greylist_mail(
+    server: str, node: Served, host: Hosts, tmp_path: Path, debian_packages: Path
+) -> None:
     set_delay(node, 3600)
     mails = varied_mail((SEED, server))
     deferred: list[dict[str, Any]] = []
@@ -97,7 +112,10 @@ def test_every_web_server_process_can_greylist_mail(server: str, node: Served, h
             answered[response.headers["X-Process"]] += 1
             return response.read().decode()
 
-    with serving(host, WEB_SERVERS[server], node, tmp_path) as child, ThreadPoolExecutor(PROCESSES) as clients:
+    with (
+        serving(host, WEB_SERVERS[server], node, tmp_path, debian_packages) as child,
+        ThreadPoolExecutor(PROCESSES) as clients,
+    ):
 
         def has_each_process_greylisted() -> bool:
             some = list(islice(mails, PROCESSES))
@@ -111,13 +129,13 @@ def test_every_web_server_process_can_greylist_mail(server: str, node: Served, h
 
 
 def test_threaded_milter_greylists_mail_on_100_concurrent_postfix_connections(
-    node: Served, host: Hosts, system_log: postfix.SystemLog, tmp_path: Path
+    node: Served, host: Hosts, system_log: postfix.SystemLog, tmp_path: Path, debian_packages: Path
 ) -> None:
     mails = list(islice(varied_mail((SEED, "milter")), CONNECTIONS))
-    program = ["/usr/bin/python3", PROGRAMS / "threaded_milter.py", socket_of(node), PORT]
+    program = [DEBIAN_PYTHON, PROGRAMS / "threaded_milter.py", socket_of(node), PORT]
     all_connected = threading.Barrier(CONNECTIONS, timeout=SECONDS)
     with ExitStack() as running:
-        milter = running.enter_context(serving(host, [*map(str, program)], node, tmp_path))
+        milter = running.enter_context(serving(host, [*map(str, program)], node, tmp_path, debian_packages))
         running.enter_context(closing(postfix.Postfix(host, 1, system_log, "permit", main=MAIN_CF))).start()
         clients = running.enter_context(ThreadPoolExecutor(CONNECTIONS))
 
