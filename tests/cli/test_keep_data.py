@@ -103,7 +103,10 @@ def test_member_that_crashes_during_the_dismantling_finishes_at_its_next_start(t
 
 
 def test_data_cannot_be_kept_while_a_member_lacks_the_feature(tmp_path):
-    with ServedCluster(tmp_path, 1, Downgradable) as cluster:
+    class WithOldFeatures(Downgradable):
+        release = "1.0.0"
+
+    with ServedCluster(tmp_path, 1, WithOldFeatures) as cluster:
         (node,) = cluster.nodes
         eventually(cluster.settled, SECONDS)
         with pytest.raises(TryAgain, match=r"needs release 2\.0 on every member; waiting for: mx1"):
