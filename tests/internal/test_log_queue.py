@@ -119,7 +119,7 @@ def test_only_a_flush_stands_in_for_a_queue_without_a_thread(monkeypatch):
 
 MULTIPROCESSING_PROGRAM = """
 import logging, multiprocessing, multiprocessing.util, sys, threading
-import raftcluster
+from raftcluster import Worker  # In the parent, so that the child does not run the library's exit handler.
 
 is_exiting = threading.Event()
 
@@ -132,7 +132,7 @@ class Handler(logging.Handler):
 
 def check():
     multiprocessing.util.Finalize(None, is_exiting.set, exitpriority=0)
-    worker = raftcluster.Worker(sys.argv[1], patience=0.01)
+    worker = Worker(sys.argv[1], patience=0.01)
     worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
 
 logging.root.addHandler(Handler())
