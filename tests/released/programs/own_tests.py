@@ -32,7 +32,9 @@ def assert_pass(folder: Path) -> None:
         file = folder / name
         assert released in file.read_text(), f"{name} has no {released}"
         file.write_text(file.read_text().replace(released, upgraded))
-    command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "-m", "nightly or not nightly", *_TESTS]
+    # The wizard's crash tests name the library's failpoints, which are private. This checkout has its own such tests.
+    chosen = ["-m", "nightly or not nightly", "-k", "not test_kill_in_every_step", *_TESTS]
+    command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--numprocesses=3", *chosen]
     done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)
     print(done.stdout)
     assert done.returncode == 0, done.stderr
