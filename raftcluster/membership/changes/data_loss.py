@@ -71,7 +71,7 @@ class CountedFiles(Protocol):
 
 
 def check_nothing_lost(losses: Sequence[DataLoss], remedy: str) -> None:
-    """Raise `Rejected` if there are any losses. `remedy` says how to avoid them."""
+    """Raise `TryAgain` if there are any losses. `remedy` says how to avoid them."""
     if losses:
         text = "; ".join(map(str, losses))
         raise try_again("only-there", text, subject=losses[0].member, remedy=f"{remedy}; --force accepts the loss")
