@@ -1,6 +1,8 @@
 """Whatever the embedding process does, a call succeeds, ends by its deadline, or is rejected with a remedy.
 
-`INTERRUPTS=20000 ./run test tests/library/test_host_process.py -k interrupts --timeout 1200` is the long run.
+The long run is:
+
+    INTERRUPTS=20000 python -m tests.long.versions 3.15 tests/library/test_host_process.py -k interrupts --timeout 1200
 """
 
 from __future__ import annotations
@@ -22,9 +24,13 @@ from tests.support.helpers import SEED, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-PROGRAMS = """interrupts fork chdir gevent_before_import gevent_after_import uvloop_policy cancellation full_executor
+PROGRAMS = """fork chdir gevent_before_import gevent_after_import uvloop_policy cancellation full_executor
 node_down node_paused busy_threads fork_in_c daemon signal_handlers destructors at_exit default_sigpipe
 gevent_native_threads""".split()
+# In Python 3.14, an interrupt can make `with lock:` keep its lock (CPython issue 148874), which no library survives.
+# tests/long/versions runs this program on the newest Python.
+if sys.version_info[:2] != (3, 14):
+    PROGRAMS.append("interrupts")
 
 
 @contextmanager

@@ -30,5 +30,9 @@ def test_replicated_objects_pass_all_their_tests_on_the_newest_python():
     run_module("tests.long.versions", PYTHONS[-1], *OBJECT_TESTS, "-m", "nightly or not nightly", SEED=SEED)
 
 
+def test_calls_survive_interrupts_on_the_newest_python():
+    run_module("tests.long.versions", PYTHONS[-1], "tests/library/test_host_process.py", "-k", "interrupts", SEED=SEED)
+
+
 def test_greylist_works_without_the_c_extension():
     run_module("pytest", "-q", *GREYLIST_TESTS, "-m", "nightly or not nightly", SEED=SEED, RAFTCLUSTER_EXTENSION="off")
