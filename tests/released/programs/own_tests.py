@@ -19,8 +19,8 @@ _UPGRADE_STEPS: dict[str, list[tuple[str, str, str]]] = {}
 """The edits that the changelog's steps ask for, by release. Each has its file, the released text, and the new text."""
 
 
-def assert_pass(folder: Path) -> None:
-    """Run pytest in `folder`, which gets the release's programs and their tests."""
+def assert_pass(folder: Path, keywords: str) -> None:
+    """Run pytest in `folder`, which gets the release's programs and their tests. `keywords` is its option -k."""
     # The tests' helpers use private names of the library, so they must be those of this checkout.
     shutil.copytree(ROOT / "tests", folder / "tests", ignore=shutil.ignore_patterns("examples", "__pycache__"))
     for name in ("raftcluster", "pyproject.toml"):
@@ -32,8 +32,7 @@ def assert_pass(folder: Path) -> None:
         file = folder / name
         assert released in file.read_text(), f"{name} has no {released}"
         file.write_text(file.read_text().replace(released, upgraded))
-    # The wizard's crash tests name the library's failpoints, which are private. This checkout has its own such tests.
-    chosen = ["-m", "nightly or not nightly", "-k", "not test_kill_in_every_step", *_TESTS]
+    chosen = ["-m", "nightly or not nightly", "-k", keywords, *_TESTS]
     command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--numprocesses=3", *chosen]
     done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)
     print(done.stdout)

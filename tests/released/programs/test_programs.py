@@ -35,5 +35,6 @@ def test_program_prints_the_expected_output_on_its_own_release(name: str, releas
 
 
 @pytest.mark.timeout(840)  # It runs over a hundred tests with real nodes.
-def test_released_examples_pass_their_original_tests(tmp_path: Path) -> None:
-    own_tests.assert_pass(tmp_path)
+@pytest.mark.parametrize("keywords", ["test_kill", "not test_kill"])  # Together, they could exceed the timeout.
+def test_released_examples_pass_their_original_tests(keywords: str, tmp_path: Path) -> None:
+    own_tests.assert_pass(tmp_path, keywords)
