@@ -155,7 +155,9 @@ def _add_native_wheels(folder: Path) -> None:
         try:
             _download(python, folder, "--no-deps", *(f"{each.project}=={each.version}" for each in built))
         except Refusal as error:
-            complaint = error.message.rpartition("ERROR: ")[2]
+            # With constraints, pip ends with a line that names no library.
+            errors = error.message.partition(" ERROR: ResolutionImpossible")[0]
+            complaint = errors.rpartition("ERROR: ")[2]
         if unfit := Artefact(folder, list_wheels(folder)).unfit(python):
             log.warning(_UNFIT, *python, complaint or f"{unfit[0]} needs a newer Python")
     replaced = {each.project for each in list_wheels(folder) if each not in built and each.fits(sys.version_info[:2])}

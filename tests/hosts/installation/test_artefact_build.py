@@ -34,7 +34,8 @@ def index(tmp_path, monkeypatch):
     folder.mkdir()
     for each in map(Requirement, [*own_wheel.requirements(), "typing-extensions"]):
         if each.marker is None or any(each.marker.evaluate({"extra": extra}) for extra in artefact_build.EXTRAS):
-            publish(folder, each.name.replace("-", "_"), metadata.version(each.name))
+            installed = next(metadata.distributions(name=each.name), None)  # The extra `test` does not include `cli`.
+            publish(folder, each.name.replace("-", "_"), installed.version if installed else "1000")
     publish(folder, "raftcluster", VERSION)
     monkeypatch.setenv("PIP_NO_INDEX", "1")
     monkeypatch.setenv("PIP_FIND_LINKS", str(folder))
@@ -175,7 +176,10 @@ def test_artefact_does_not_fit_a_python_that_a_library_has_dropped(tmp_path, req
     assert [sealed.unfit((3, minor)) for minor in (11, 12)] == [["click-9-py3-none-any.whl"], []]
 
 
-def test_build_warns_of_each_python_for_which_a_library_has_no_wheel(index, tmp_path, monkeypatch, caplog):
+@pytest.mark.parametrize("constraints", ["", "lmdb>=1"])
+def test_build_warns_of_each_python_for_which_a_library_has_no_wheel(index, tmp_path, monkeypatch, caplog, constraints):
+    (tmp_path / "constraints.txt").write_text(constraints)
+    monkeypatch.setenv("PIP_CONSTRAINT", str(tmp_path / "constraints.txt"))
     minor = sys.version_info.minor
     monkeypatch.setattr(artefact_build, "PYTHONS", ((3, minor), (3, minor + 1)))
     next(index.glob("lmdb-*")).unlink()
