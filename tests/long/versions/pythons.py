@@ -46,12 +46,14 @@ def passes_on(version: str, arguments: list[str]) -> bool:
     """Run pytest with these arguments, or as the README does, and return whether it has passed."""
     with tempfile.TemporaryDirectory(prefix="raftcluster-versions-") as folder:
         python = create_environment(version, Path(folder, "python"))
-        # The C extension that `./run` has built serves every version of Python.
-        environment = {**os.environ, "RAFTCLUSTER_BUILD": "no", "PATH": f"{python.parent}:{os.environ['PATH']}"}
+        environment = {**os.environ, "PATH": f"{python.parent}:{os.environ['PATH']}"}
         # Only the version of Python shall differ from .venv, so the packages are the pinned ones.
-        environment |= dict.fromkeys(["PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"], (ROOT / "constraints.txt").as_uri())
+        pins = dict.fromkeys(["PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"], (ROOT / "constraints.txt").as_uri())
         install = ["install", "-qq", "--disable-pip-version-check", "--editable", f"{ROOT}[cli,test]"]
-        subprocess.run([python, "-m", "pip", *install], env=environment, check=True)
+        # The C extension that `./run` has built serves every version of Python.
+        subprocess.run(
+            [python, "-m", "pip", *install], env=environment | pins | {"RAFTCLUSTER_BUILD": "no"}, check=True
+        )
         subprocess.run([python, "-VV"], check=True)
         tests = [python, "-m", "pytest", "-q", *(arguments or ["-n", "auto"])]
         return subprocess.run(tests, env=environment, check=False).returncode == 0
