@@ -19,7 +19,7 @@ PARTS = {
     "versions": Part(needs_disk=False),
     "browser": Part(),
     "e2e": Part("-n 3 --dist=loadfile --no-loadscope-reorder"),
-    "releases": Part("-n 3"),
+    "releases": Part("-n 3 --dist=loadfile"),
     "links": Part("-n 2"),
     "mail-hosts": Part("-n 3 --dist=loadfile"),
     "setups": Part("-n 2"),
