@@ -1,3 +1,3 @@
 """The version of raftcluster. The wheel, the Debian package, the default product and the mail log take it from here."""
 
-VERSION = "2.0.1"
+VERSION = "3.0.0"
