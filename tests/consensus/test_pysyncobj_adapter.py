@@ -39,9 +39,9 @@ def other_engine(folder, file, text):
     (folder / "pysyncobj" / file).write_text(text)
 
 
-def test_pysyncobj_requirement_matches_the_supported_version_range():
+def test_pysyncobj_requirement_matches_the_supported_version():
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    assert f"pysyncobj>={pysyncobj_adapter.VERSIONS[0]},<={pysyncobj_adapter.VERSIONS[-1]}" in dependencies
+    assert f"pysyncobj=={pysyncobj_adapter.VERSION}" in dependencies
     assert pysyncobj_adapter.check_version(allow_other=False) is None
 
 

@@ -49,7 +49,7 @@ def main() -> int:
             Path(folder, name).write_text(code)
         shutil.copy(Path(__file__).with_name("mistakes.py"), folder)
         settings = {
-            "pythonVersion": "3.11",
+            "pythonVersion": "3.14",
             "extraPaths": [str(ROOT)],
             "enableTypeIgnoreComments": False,
             "reportUnnecessaryTypeIgnoreComment": "error",

@@ -11,10 +11,10 @@ import shutil
 import sys
 from typing import Final
 
-PROMETHEUS_CLIENT: Final = "prometheus-client>=0.20"
+PROMETHEUS_CLIENT: Final = "prometheus-client>=0.27.0"
 EXTRA_REQUIREMENTS: Final = {
     "quarantine": ("aiosmtpd>=1.4.6,<1.5",),
-    "web": (PROMETHEUS_CLIENT, "tornado>=6.5"),
+    "web": (PROMETHEUS_CLIENT, "tornado>=6.6.3"),
 }
 """The requirements of these extras in pyproject.toml. A vendored copy has no metadata to read them from."""
 
