@@ -73,7 +73,7 @@ def serve(folder: Path, roster: Roster, parent: Connection) -> None:
             question = parent.recv()
             try:
                 parent.send(question(service.node))
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 parent.send(None)
 
 

@@ -114,7 +114,7 @@ def _wait(certificates: Any, number: int) -> None:
             raise InProgress(text, subject=error.subject, remedy="see raftcluster certs on another member") from error
         except TryAgain:  # The generation was aborted.
             raise
-        except (InProgress, Unavailable):
+        except InProgress, Unavailable:
             with suppress(Unavailable):
                 text = certificates.progress(number)
                 if text not in (last, f"generation {number}: in force"):

@@ -212,7 +212,7 @@ def _parse(text: str, name: str) -> Any:
         if not (_JSON_START.match(text) or name.lower().endswith(".json")):
             return text
         fault = f"line {error.lineno}, column {error.colno}: {error.msg}"
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fault = "a number is too long, or the nesting too deep"
     raise raftcluster.Rejected(
         f"{name} is not valid JSON: {fault}", subject=name, remedy="correct it, or store it as text with --text"

@@ -13,7 +13,7 @@ from click.shell_completion import CompletionItem
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, F, data_directory, fail, options, progress
+from raftcluster.cli.common import Command, data_directory, fail, options, progress
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.text_files import to_text
@@ -52,7 +52,7 @@ def _complete_host(_ctx: click.Context, _param: click.Parameter, incomplete: str
     return [CompletionItem(f"{user}{at}{each}") for each in raftcluster.known_hosts() if each.startswith(host)]
 
 
-def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) -> F:
+def host_options[F: Callable[..., Any]](command: F, prompt: Callable[[], Sequence[str]] | None = None) -> F:
     """Decorate a command with the HOSTS argument and the options for host discovery and SSH login.
 
     The command receives the host selection as `wanted`, and a dict of the other arguments for `browse` and `examine` as

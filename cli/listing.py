@@ -8,13 +8,12 @@ from __future__ import annotations
 import time
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Sized
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftcluster.cli import output
 from raftcluster.errors import RaftclusterError
 
 Page = Sequence[Mapping[str, Any]]
-_Rows = TypeVar("_Rows", bound=Sized)
 
 GATHER_SECONDS: Final = 1.0
 """How long a listing waits for more rows before it prints. A table then fixes the widths of its columns."""
@@ -92,7 +91,7 @@ def _as_one_json(opening: str, pages: Iterable[Sized], closing: str) -> None:
     output.echo(closing if has_begun else opening + closing)
 
 
-def _first_pages(pages: Iterator[_Rows]) -> tuple[list[_Rows], bool]:
+def _first_pages[Rows: Sized](pages: Iterator[Rows]) -> tuple[list[Rows], bool]:
     """Return the pages that are gathered before anything is printed, and whether they are the whole listing."""
     first = []
     count = 0

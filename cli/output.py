@@ -9,13 +9,12 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import cache
-from typing import Any, TextIO, TypeGuard, TypeVar, cast
+from typing import Any, TextIO, TypeGuard, cast
 
 import click
 
 from raftcluster.errors import Refusal
 
-T = TypeVar("T")
 Cell = object
 JSON = "raftcluster.json"
 """The key in click's `meta` that records whether --json was given."""
@@ -65,7 +64,7 @@ def is_json() -> bool:
     return bool(click.get_current_context().meta.get(JSON))
 
 
-def result(value: T, show: str | Callable[[T], None]) -> None:
+def result[T](value: T, show: str | Callable[[T], None]) -> None:
     """Print the result of a command.
 
     With --json, print `value` as JSON. Otherwise, print `show` if it is a string, or call `show(value)`.

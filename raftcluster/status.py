@@ -157,7 +157,7 @@ class NextStep(TypedDict):
     """Name of the member on whose host to run `command`."""
     command: str
     """The most likely alternative as one shell line, assuming the systemd service and SSH. May be empty."""
-    if_gone: "NextStep | None"
+    if_gone: NextStep | None
     """The step to take instead of `command` if `host` or its data is permanently lost."""
 
 

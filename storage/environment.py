@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import lmdb
 
@@ -37,8 +37,8 @@ from raftcluster.storage.read_ahead import ReadAhead
 if TYPE_CHECKING:
     from lmdb import _Database
 
-    Database: TypeAlias = _Database
-    Transaction: TypeAlias = lmdb.Transaction[bytes]
+    type Database = _Database
+    type Transaction = lmdb.Transaction[bytes]
 
 LmdbError: Final = lmdb.Error
 

@@ -49,7 +49,7 @@ class Image:
         if self._snapshot is not None:
             self._snapshot.chunks.close()
 
-    def chunks(self) -> Generator[Chunk, None, None]:
+    def chunks(self) -> Generator[Chunk]:
         """Yield all rows in small chunks, ordered as in `Snapshot.chunks`.
 
         Raises `StorageFailed` for damaged pages and for keys that are out of order, and `Unavailable` once the store is
@@ -74,7 +74,7 @@ class Image:
             return self._snapshot
         return Snapshot(self.index, anchor, {}, self._snapshot_chunks())
 
-    def _snapshot_chunks(self) -> Generator[Chunk, None, None]:
+    def _snapshot_chunks(self) -> Generator[Chunk]:
         with closing(self):
             for table, chunks in groupby(self.chunks(), itemgetter(0)):
                 rows = (row for _, chunk in chunks for row in chunk)
@@ -89,7 +89,7 @@ class Image:
         for chunk in stored:
             self.read[table] += len(chunk)
             found = [last, *(key for key, _ in chunk)]
-            if not all(map(lt, found, found[1:])):
+            if not all(map(lt, found, found[1:], strict=False)):
                 raise StorageFailed(f"the keys of {table} are out of order", subject=table)
             last = found[-1]
             rows = chunk

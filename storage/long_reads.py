@@ -138,7 +138,7 @@ class LongReads:
         view.env.on_full = self._abort_reads_pinning_pages
         return read
 
-    def _chunks(self, read: _Read, chunk_bytes: int) -> Generator[Chunk, None, None]:
+    def _chunks(self, read: _Read, chunk_bytes: int) -> Generator[Chunk]:
         view = read.view
         try:
             for table in view.tables():

@@ -158,7 +158,7 @@ class Snapshot:
     anchor: bytes
     counts: Mapping[str, int]
     """Number of rows in each table. Tables that cannot currently be counted are omitted."""
-    chunks: Generator[Chunk, None, None]
+    chunks: Generator[Chunk]
     """A generator of the rows of all tables. An empty table has no chunk.
 
     The generator holds a read transaction, which pins all pages replaced since it began, so exhaust it or close it with

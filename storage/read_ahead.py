@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 SHORT_SCAN_ROWS: Final = 32
 """Number of rows after which a scan starts to read ahead. Most scans end sooner."""
@@ -41,8 +41,6 @@ _PAGE_HEAD: Final = struct.Struct("=Q2xHH2x")
 _NODE_HEAD: Final = struct.Struct("=IHH")
 """Branch node header: the low and high parts of the child's page number, and the length of the key that follows."""
 _BRANCH: Final = 1
-
-_Item = TypeVar("_Item", bound=bytes | tuple[bytes, bytes])
 
 
 class _Transaction(Protocol):
@@ -70,7 +68,9 @@ class ReadAhead:
     def close(self) -> None:
         self._file.close()
 
-    def along(self, items: Iterator[_Item], transaction: _Transaction, database: str) -> Iterator[_Item]:
+    def along[Item: bytes | tuple[bytes, bytes]](
+        self, items: Iterator[Item], transaction: _Transaction, database: str
+    ) -> Iterator[Item]:
         """Wrap `items`, the rows or keys of `database` in key order, so that consuming them reads ahead."""
         return chain.from_iterable(self._windows(items, transaction, database))
 
@@ -81,7 +81,9 @@ class ReadAhead:
             if len(leaves) <= most_leaves:
                 self._request(leaves)
 
-    def _windows(self, items: Iterator[_Item], transaction: _Transaction, database: str) -> Iterator[Iterator[_Item]]:
+    def _windows[Item: bytes | tuple[bytes, bytes]](
+        self, items: Iterator[Item], transaction: _Transaction, database: str
+    ) -> Iterator[Iterator[Item]]:
         """Yield `items` in parts, and prefetch the leaves of each part before it starts."""
         yield islice(items, SHORT_SCAN_ROWS)
         last_blocks = None

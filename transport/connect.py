@@ -54,7 +54,7 @@ def _check_cluster(trust: Trust, address: Address, origin: str, resolve: Resolve
     """
     try:
         stream = _dial(address, origin, tls.unverified(), resolve=resolve)
-    except (Unavailable, Rejected, Refusal):
+    except Unavailable, Rejected, Refusal:
         return
     theirs = stream.greeting.get("cluster")
     stream.close()

@@ -128,6 +128,6 @@ def _file_id(path: str) -> _FileId | None:
     """Return the id of the file at this path, or None if there is none."""
     try:
         status = os.stat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return _FileId(status.st_dev, status.st_ino)

@@ -133,7 +133,7 @@ def accept(listener: Socket) -> tuple[Socket, Address] | None:
     """Accept a connection, or return None if none is waiting. Raises `OSError` when out of file descriptors."""
     try:
         sock, address = listener.accept()
-    except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+    except BlockingIOError, InterruptedError, ConnectionAbortedError:
         return None
     forks.release(sock.fileno())
     try:
@@ -363,7 +363,7 @@ def name_of(address: str) -> str:
     """
     try:
         name = socket.getnameinfo((address, 0), socket.NI_NAMEREQD)[0].lower().removesuffix(".")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     found = addresses(name)
     # A host often resolves its own name to a loopback address.
@@ -470,7 +470,7 @@ def is_listened_at(path: str) -> bool:
             probe.connect(path)
         except BlockingIOError:  # Its backlog is full.
             pass
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return False
     return True
 

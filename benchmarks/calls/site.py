@@ -12,7 +12,7 @@ from operator import attrgetter
 from pathlib import Path
 from random import Random
 from string import ascii_lowercase
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -22,8 +22,6 @@ from examples.greylist_writes import free_address
 from raftcluster import Client, Envelope, Mail, Service, ServiceProcess
 from raftcluster.errors import Unavailable
 from tests.library.generated_calls import is_closed_to_workers
-
-T = TypeVar("T")
 
 TRIPLETS: Final = 20_000
 IMPORTED_ENTRIES: Final = 5_900
@@ -158,7 +156,7 @@ class Site:
         path.write_text("".join(f"{line}\n" for line in lines))
         return path
 
-    def spare(self, make: Callable[[Site], list[T]]) -> T:
+    def spare[T](self, make: Callable[[Site], list[T]]) -> T:
         """Return something that a call may use up, such as a key to delete. `make` adds many of them at once."""
         spares = self._spares[make]
         if not spares:
@@ -232,7 +230,7 @@ class Site:
         self.add_jobs(OBJECT_ROWS * self.scale)
 
 
-def concurrently(call: Callable[[], Awaitable[T]], count: int) -> list[T]:
+def concurrently[T](call: Callable[[], Awaitable[T]], count: int) -> list[T]:
     """Make `count` calls from 50 tasks, and return their results."""
     numbers = iter(range(count))
     results: list[T] = []
@@ -263,7 +261,7 @@ def _is_method(member: object) -> bool:
     return inspect.isfunction(member) or type(member).__module__ == "raftcluster.objects.methods"
 
 
-def _batches(items: list[T]) -> Iterator[list[T]]:
+def _batches[T](items: list[T]) -> Iterator[list[T]]:
     return (items[start : start + BATCH] for start in range(0, len(items), BATCH))
 
 

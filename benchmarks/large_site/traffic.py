@@ -80,7 +80,7 @@ class Traffic:
             reader, writer = idle.pop() if idle else await asyncio.open_connection("127.0.0.1", host.policy_port)
             writer.write(request(client_name="unknown", instance=self._random.randbytes(8).hex(), **addresses))
             answer = await reader.readuntil(b"\n\n")
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             while idle:
                 idle.pop()[1].close()
             return b""

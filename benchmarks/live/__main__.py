@@ -144,7 +144,7 @@ def main() -> int:
     except CannotMeasure as error:
         print(f"./run bench: {error}", file=sys.stderr)
         return 1
-    except (KeyboardInterrupt, EOFError):
+    except KeyboardInterrupt, EOFError:
         print("\nCanceled before the load began.", file=sys.stderr)
         return INTERRUPTED
 

@@ -10,12 +10,10 @@ from ipaddress import IPv4Network
 from itertools import chain, count, takewhile
 from random import Random
 from string import ascii_lowercase
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from benchmarks.replay import schedules
 from benchmarks.replay.schedules import DAY, HOUR, MINUTE, Schedule
-
-T = TypeVar("T")
 
 SITE = "site.example"
 NO_NAME = "unknown"
@@ -232,7 +230,7 @@ class MailDay:
         a, b, c, d = address.packed
         return SmtpClient(str(address), name.format(a=a, b=b, c=c, d=d, n=number, word=self._word()))
 
-    def _popular(self, items: Sequence[T]) -> T:
+    def _popular[T](self, items: Sequence[T]) -> T:
         """Choose a random item. Half of the choices fall in the first quarter."""
         return items[int(len(items) * self._random.random() ** 2)]
 

@@ -38,7 +38,7 @@ def has_value(client: Client, key: str, value: Value, node: str | None, *, is_lo
         found = entry.value
     try:
         return canonical(found) == canonical(value)
-    except (ValueError, OverflowError, RecursionError):  # No key can hold this value; the change will report why.
+    except ValueError, OverflowError, RecursionError:  # No key can hold this value; the change will report why.
         return False
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import wraps
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 from raftcluster.extension import Extension
 from raftcluster.lifecycle import bootstrap, host_teardown
@@ -14,9 +14,6 @@ from raftcluster.lifecycle import scrub as scrubbing
 from raftcluster.lifecycle.backup import recovery
 from raftcluster.lifecycle.backup import restore as restoring
 from raftcluster.lifecycle.program import LoadMail
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def load_mail() -> list[Extension]:
@@ -30,7 +27,7 @@ def load_mail() -> list[Extension]:
     return list(MailExtensions())
 
 
-def _with_mail(operation: Callable[Concatenate[LoadMail, P], T]) -> Callable[P, T]:
+def _with_mail[**P, T](operation: Callable[Concatenate[LoadMail, P], T]) -> Callable[P, T]:
     """Return `operation` with its first parameter bound to `load_mail`."""
 
     @wraps(operation)

@@ -55,7 +55,7 @@ def describe_arguments(arguments: Mapping[str, object]) -> dict[str, Any]:
     for name, value in arguments.items():
         try:
             plain[name] = json.loads(json.dumps(value, default=_plain))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise invalid(name, value, "give the value as `Service` documents it") from None
     return plain
 

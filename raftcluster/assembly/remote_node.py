@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Literal, Self
 from uuid import UUID
 
 from raftcluster.calls.node_client import NodeClient
@@ -47,8 +47,6 @@ if TYPE_CHECKING:
     from raftcluster.server.api import RemoteLeaders, RemoteObjects, RemoteProposer, RemoteQueries
     from raftcluster.server.web.remote import RemoteWeb
     from raftcluster.verification.report import VerificationReport
-
-T = TypeVar("T")
 
 
 class RemoteNode(node_calls.NodeCalls, Closing):
@@ -316,7 +314,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         """Send several commands like `submit`, with a single callback, as `Node.submit_many` does."""
         self._proposer.submit_many(machine, commands, callback, ids, deadline)
 
-    def query(
+    def query[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],
@@ -341,7 +339,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         """
         return self._queries.query(machine, read, consistency, deadline)
 
-    async def aquery(
+    async def aquery[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],

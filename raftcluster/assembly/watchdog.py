@@ -37,6 +37,6 @@ def main(node: int, seconds: float) -> None:
 def _program_exists() -> bool:
     try:
         fcntl.lockf(_STANDARD_INPUT, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return True
     return False

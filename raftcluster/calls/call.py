@@ -164,7 +164,7 @@ class SocketCall(Call):
         try:
             inspect.signature(self.method(owner))
             has_function = getattr(self.run, "__self__", None) is not owner
-        except (AttributeError, TypeError, ValueError):
+        except AttributeError, TypeError, ValueError:
             has_function = False
         if not has_function:
             raise Rejected(

@@ -27,7 +27,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import cache, update_wrapper, wraps
 from operator import attrgetter
 from types import SimpleNamespace
-from typing import Any, Concatenate, Final, ParamSpec, TypedDict, TypeVar, Unpack, cast, get_args, get_type_hints
+from typing import Any, Concatenate, Final, TypedDict, Unpack, cast, get_args, get_type_hints
 
 from raftcluster.calls.call import Resumption, Right, Run, SocketCall
 from raftcluster.calls.remote_stream import (
@@ -46,11 +46,8 @@ from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
 from raftcluster.internal.waiting.call_threads import in_thread
 
-P = ParamSpec("P")
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
-Api = Callable[Concatenate[Any, P], T]
-Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]]
+type Api[**P, T] = Callable[Concatenate[Any, P], T]
+type Methods[**P, T] = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]]
 """A client method and its asyncio version."""
 _NOT_SET: Final = os.urandom(16)
 """A sentinel that is sent to the node in place of the caller's `default` argument. No stored value equals it."""
@@ -130,7 +127,9 @@ class CallTable:
         self._calls[call.name] = call
         return call
 
-    def call(self, name: str, api: Api[P, T], run: Run | None = None, **fields: Unpack[CallFields]) -> Methods[P, T]:
+    def call[**P, T](
+        self, name: str, api: Api[P, T], run: Run | None = None, **fields: Unpack[CallFields]
+    ) -> Methods[P, T]:
         """Add a call. Return a client method with the signature and docstring of `api`, and its asyncio version."""
         decode = fields.get("decode")
         prepare = fields.get("prepare")
@@ -168,7 +167,7 @@ class CallTable:
 
         return _like(api, method), _like(api, amethod)
 
-    def listed(
+    def listed[**P, T](
         self,
         name: str,
         api: Api[P, T],
@@ -190,7 +189,7 @@ class CallTable:
         blocking = _like(api, method)
         return blocking, twin(blocking)
 
-    def stream(
+    def stream[**P, T](
         self, name: str, api: Api[P, Iterator[T]], run: Run | None = None, **fields: Unpack[CallFields]
     ) -> tuple[Api[P, Iteration[T]], Api[P, AsyncIteration[T]]]:
         """Add a streaming call, and return methods that iterate over it. Closing the iterator ends the stream."""
@@ -211,7 +210,7 @@ class CallTable:
 
         return method, amethod
 
-    def pages(self, name: str, run: Api[P, Iterator[T]], **fields: Unpack[CallFields]) -> Api[P, Iteration[T]]:
+    def pages[**P, T](self, name: str, run: Api[P, Iterator[T]], **fields: Unpack[CallFields]) -> Api[P, Iteration[T]]:
         """Add a call that streams a long result in pages, and return a method that iterates over them."""
         call = self._add(name, run, run, {**fields, "is_stream": True})
         by_name = _binder(run)
@@ -241,7 +240,7 @@ def result_decoder(api: Run) -> Decoder:
     return decoder(result_type(api))
 
 
-def declared_by(api: Api[P, T]) -> Callable[[Callable[[Any, dict[str, Any]], T]], Api[P, T]]:
+def declared_by[**P, T](api: Api[P, T]) -> Callable[[Callable[[Any, dict[str, Any]], T]], Api[P, T]]:
     """Return a decorator for a client method that does more than make one call.
 
     The method gets the signature and docstring of `api`. Its body receives a dict of the arguments that were given.
@@ -273,7 +272,7 @@ def _is_not_set(result: Value) -> bool:
     return type(result) is bytes and result == _NOT_SET
 
 
-def _like(api: Run, method: F) -> F:
+def _like[F: Callable[..., Any]](api: Run, method: F) -> F:
     """Give a client method the name, docstring and parameters of `api`.
 
     If `api` uses up a request id in a `once` block, the method is marked as doing the same. It does not get the

@@ -117,7 +117,7 @@ class GuardedSocket:
         # The constructor may have been interrupted, and at interpreter exit the modules may already be torn down.
         try:
             self.close()
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             return
 
 

@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.calls.call import SocketCall
 from raftcluster.calls.conversation import OutgoingCall
@@ -16,8 +16,6 @@ from raftcluster.calls.protocol import CANCEL, ITEM, MORE
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.internal.waiting.lines import Lines, Outlook
-
-T = TypeVar("T")
 
 CHANGES: Final = "changes.watch"
 """The name of the change notification stream. While it is not open, waiters poll."""
@@ -40,7 +38,7 @@ class RemoteLines(Lines):
         self._stream: int | None = None
         self._next_request = 0.0
 
-    async def await_(
+    async def await_[T](
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
     ) -> T:
         """Wait like `Lines.await_`, but fetch the node's facts first, so that an attempt never blocks on them."""

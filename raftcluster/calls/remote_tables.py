@@ -12,7 +12,6 @@ the cluster time of the first run; otherwise, a function that derives its keys f
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
@@ -20,7 +19,6 @@ from raftcluster.internal.machines.all_rows import ALL_ROWS
 from raftcluster.internal.machines.scoped_tables import run_scoped
 from raftcluster.machine import ReadTables
 
-T = TypeVar("T")
 Read = tuple[Value, ...]
 """One read: (table, key), or (table, start, stop, limit) for a scan."""
 
@@ -56,7 +54,7 @@ class _Rows:
         return self._rows[wanted]
 
 
-async def run_query(
+async def run_query[T](
     read: Callable[[ReadTables, int], T], rows: Callable[[list[Read]], Awaitable[tuple[int, list[Value]]]]
 ) -> T:
     """Return the result of `read(tables, cluster_time_ms)`. Only `rows` may suspend this coroutine.

@@ -59,7 +59,6 @@ from raftcluster.config.rules import (
 )
 from raftcluster.config.typed_settings import (
     AsyncLoad,
-    Model,
     TypedSettings,
     check_required,
     check_schemas,
@@ -270,7 +269,7 @@ class Config:
                 sent = upload.replace_large(wanted, packed, len(codec.pack(compared)))
                 if deadline is None:
                     end += time.monotonic() - upload_began
-            except (Rejected, TryAgain):
+            except Rejected, TryAgain:
                 if not await steps.call(self._is_repetition):
                     raise
                 # This is a retry. An empty transaction fetches the original result and cannot change anything.
@@ -387,7 +386,7 @@ class Config:
     aunregister = twin(unregister)
 
     @overload
-    def load(
+    def load[Model](
         self, prefix: str, model: type[Model], *, node: str | None = None, consistency: Consistency = "local"
     ) -> Model: ...
     @overload

@@ -171,7 +171,7 @@ def _revision_of(version: bytes) -> int:
     """Return the revision of a packed version. If it is unreadable, return 0, which is never a change's revision."""
     try:
         revision = codec.unpack(version)[0]
-    except (FrameError, TypeError, IndexError, KeyError):
+    except FrameError, TypeError, IndexError, KeyError:
         return 0
     return revision if type(revision) is int and 0 <= revision < 2**63 else 0
 

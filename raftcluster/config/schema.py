@@ -210,7 +210,7 @@ def _check_schema(schema: Value, place: str, patterns: bool) -> None:
 def _compiles(pattern: str) -> bool:
     try:
         re.compile(pattern)
-    except (re.error, RecursionError, OverflowError):
+    except re.error, RecursionError, OverflowError:
         return False
     return True
 

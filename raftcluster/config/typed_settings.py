@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
+from typing import Any, Final, NamedTuple, Protocol, overload
 
 from raftcluster.codec import Value
 from raftcluster.config.machine import NAME, SCHEMAS, VALUES, Schema, read_schema
@@ -36,9 +36,6 @@ from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.machine import ReadTables
-
-Model = TypeVar("Model")
-T = TypeVar("T")
 
 _REFERENCE: Final = "#/$defs/"
 REPORT_SECONDS: Final = 5.0
@@ -74,7 +71,7 @@ class AsyncLoad(Protocol):
     """The overloads of `aload`, which `twin` cannot pass on to type checkers."""
 
     @overload
-    async def __call__(
+    async def __call__[Model](
         self, prefix: str, model: type[Model], *, node: str | None = None, consistency: Consistency = "local"
     ) -> Model: ...
     @overload
@@ -181,7 +178,7 @@ class TypedSettings:
             self._report(f"load {prefix} {node}", "")
         return settings
 
-    def _where_registered(self, prefix: str, read: Callable[[], T], end: float) -> T:
+    def _where_registered[T](self, prefix: str, read: Callable[[], T], end: float) -> T:
         """Return the result of `read`. If the node has changed its cluster, first register the type in the new one."""
         while True:
             model, version, binding = self._registrations[prefix]

@@ -158,7 +158,7 @@ def to_networks(given: str) -> list[str]:
         return []
     try:
         return [str(network) for network in summarize_address_range(*ends)]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise invalid("range", given, "give two addresses of one IP version, the lower one first") from None
 
 
@@ -198,7 +198,7 @@ def to_staleness(consistency: Any) -> float | None:
         return None
     try:
         seconds = float(consistency)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         seconds = math.nan
     if math.isnan(seconds):
         raise invalid("consistency", consistency, 'give "local", "linearizable" or seconds')
@@ -240,7 +240,7 @@ def check_utf8(**arguments: object) -> None:
         except UnicodeEncodeError as error:
             text = f"{name} is not valid UTF-8: {error.object!a:.80}"
             raise Rejected(text, subject=name, remedy=UTF8_REMEDY) from None
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             continue
 
 

@@ -6,11 +6,9 @@ comes back as a plain `Rejected`, even one that reports a passing state.
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.errors import NotRunning, RaftclusterError, Refusal, Rejected, TryAgain, Unavailable
-
-E = TypeVar("E", bound=RaftclusterError)
 
 REFUSALS: Final = (Rejected, Refusal, TryAgain, NotRunning)
 """The errors with which a command can refuse a call. The log stores their code and texts, and of others only the name.
@@ -43,7 +41,7 @@ def try_again(code: str, message: str, *, subject: str = "", remedy: str = "") -
     return error
 
 
-def recast(error: RaftclusterError, kind: type[E]) -> E:
+def recast[E: RaftclusterError](error: RaftclusterError, kind: type[E]) -> E:
     """Return an error of the class `kind` with the code and the texts of `error`."""
     result = kind(error.message, subject=error.subject, remedy=error.remedy)
     result.code = error.code

@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Literal, NamedTuple, Protocol, TypeVar
+from typing import Final, Literal, NamedTuple, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
@@ -42,8 +42,6 @@ BatchCompletion = Callable[[list[Value], Errors], None]
 
 It receives the results and the errors. The result of a failed command is None.
 """
-
-T = TypeVar("T")
 
 
 class Proposal(NamedTuple):
@@ -155,7 +153,7 @@ class Host(Protocol):
             callback: Called once on the tick thread, with `(result, None)` or `(None, error)`. It must not block.
         """
 
-    def query(
+    def query[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],
@@ -178,7 +176,7 @@ class Host(Protocol):
             Unavailable: The node cannot provide this consistency within the deadline.
         """
 
-    async def aquery(
+    async def aquery[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],

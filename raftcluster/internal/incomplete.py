@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar, cast
+from typing import cast
 
 from raftcluster.errors import Incomplete
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def incomplete(result: object, message: str, *, subject: str, remedy: str) -> Incomplete:
@@ -18,7 +15,7 @@ def incomplete(result: object, message: str, *, subject: str, remedy: str) -> In
     return error
 
 
-def report_of(call: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
+def report_of[**P, T](call: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
     """Make a bulk call, and return its report even if it is incomplete. The caller must pass on what is missing."""
     try:
         return call(*arguments, **named)

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, Self, TypeVar, overload
-
-T = TypeVar("T")
+from typing import Any, Self, overload
 
 
-class lazy_property(Generic[T]):  # noqa: N801 - It is used like `property`.
+class lazy_property[T]:  # noqa: N801 - It is used like `property`.
     """Like `functools.cached_property`, except that threads which race for the value all get the same object.
 
     It takes no lock, which a fork could leave held. The function may therefore run more than once.

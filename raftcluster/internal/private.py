@@ -6,18 +6,16 @@ A public class shows only what the manual shows. If other modules need more of i
 
 from __future__ import annotations
 
-from typing import Protocol, TypeVar
-
-T_co = TypeVar("T_co", covariant=True)
+from typing import Protocol
 
 
-class HasInternals(Protocol[T_co]):
+class HasInternals[T](Protocol):
     """An object that shares some of its private members with the rest of the library."""
 
     @property
-    def _internals(self) -> T_co: ...
+    def _internals(self) -> T: ...
 
 
-def internals(owner: HasInternals[T_co]) -> T_co:
+def internals[T](owner: HasInternals[T]) -> T:
     """Return the private members that `owner` shares. On a hot path, keep the member instead of asking again."""
     return owner._internals  # noqa: SLF001

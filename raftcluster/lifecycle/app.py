@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from types import ModuleType
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 from raftcluster.errors import Rejected
 from raftcluster.extension import Extension
@@ -19,9 +19,6 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.lifecycle.app_module import import_app_module
 from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 KEYS: Final = ("machines", "extensions", "features", "product")
 """The arguments of `Node.open` that describe an application, and are therefore the same on all of its hosts."""
@@ -32,7 +29,7 @@ _FORMS: Final = (
 )
 
 
-def expands_app(function: Callable[P, T]) -> Callable[P, T]:
+def expands_app[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Replace the argument `app` of each call with those of the application's arguments that `function` accepts.
 
     The function itself therefore never sees an `app`. A `product` or `features` that the caller gives overrides the

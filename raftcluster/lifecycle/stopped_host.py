@@ -292,7 +292,7 @@ def _output_of(*command: str) -> str:
         done: subprocess.CompletedProcess[str] = subprocess.run(
             command, capture_output=True, text=True, errors="replace", timeout=SYSTEMD_TIMEOUT, **caller_identity()
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return done.stdout.strip()
 

@@ -122,6 +122,6 @@ def unconfirmed_members(directory: Path, event_id: str) -> list[str]:
     """Return the members that had not confirmed the tombstone when the node stopped, according to its events."""
     try:
         found = [each["fields"] for each in read_events(directory) if each["event"] == "members-not-heard"]
-    except (Refusal, OSError):
+    except Refusal, OSError:
         return []
     return [name for fields in found if fields["event_id"] == event_id for name in fields["members"]]

@@ -341,7 +341,7 @@ def look_up(key: str, table: str, directory: Path) -> str | None:
     command = [find("postmap") or "postmap", "-c", str(directory), "-q", key, table]
     try:
         done = subprocess.run(command, capture_output=True, errors="replace", timeout=POSTCONF_SECONDS, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return done.stdout.strip()
 

@@ -12,7 +12,7 @@ from functools import partial
 from heapq import merge
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from raftcluster.codec import Value, plain_copy
@@ -60,8 +60,6 @@ if TYPE_CHECKING:
     from raftcluster.transport.mesh import Mesh
     from raftcluster.verification.report import VerificationReport
     from raftcluster.verification.verifier import Verifier
-
-T = TypeVar("T")
 
 
 @plain_arguments("propose", "submit", "submit_many", "query")
@@ -275,7 +273,7 @@ class CoreNodeApi(Closing):
         self._objects.check_command(machine, copy)
         return copy
 
-    def query(
+    def query[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],
@@ -302,7 +300,7 @@ class CoreNodeApi(Closing):
         """
         return self._runtime.query(machine, self._guarded(machine, read), consistency=consistency, deadline=deadline)
 
-    async def aquery(
+    async def aquery[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],
@@ -314,7 +312,7 @@ class CoreNodeApi(Closing):
         guarded = self._guarded(machine, read)
         return await self._runtime.aquery(machine, guarded, consistency=consistency, deadline=deadline)
 
-    def _guarded(self, machine: str, read: Callable[[ReadTables, int], T]) -> Callable[[ReadTables, int], T]:
+    def _guarded[T](self, machine: str, read: Callable[[ReadTables, int], T]) -> Callable[[ReadTables, int], T]:
         """Wrap a caller's read function, to report slow reads and to prevent use of the tables after it returns."""
         if machine in self._machines.embedded:
             read = partial(self._machines.watch.run, machine, "query", read)

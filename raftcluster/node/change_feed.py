@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.events.audit import PAGE_CHANGES, AuditTrail
@@ -18,8 +18,6 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.storage.directory import DataDirectory
-
-T = TypeVar("T")
 
 log = get_queued_logger("raftcluster.events")
 
@@ -96,7 +94,7 @@ class ChangeFeed:
         return read_progress(self._directory, FILE, parse, loss)
 
 
-def read_progress(directory: DataDirectory, name: str, parse: Callable[[Any], T], loss: str) -> T | None:
+def read_progress[T](directory: DataDirectory, name: str, parse: Callable[[Any], T], loss: str) -> T | None:
     """Return what `keep_progress` has saved to the file `name`, converted by `parse`.
 
     Return None if the file is missing or damaged. Damage is logged together with `loss`, which says what it costs.

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 
 from raftcluster.errors import RaftclusterError
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 OnOutcomes = Callable[[list[Any] | None, RaftclusterError | None], object]
 """A callback that receives `(results, None)` or `(None, error)`."""
@@ -25,7 +22,7 @@ class Sender(Protocol):
     def submit(self, callback: OnOutcomes) -> None: ...
 
 
-class CallBatch(Generic[P, R]):
+class CallBatch[**P, R]:
     """A batch of calls to one command, which is much cheaper than making the calls individually.
 
         batch = Limits(node).take.batch()

@@ -176,7 +176,7 @@ class BatchExecution:
     def _run_group(self, count: int, columns: dict[str, list[Value]]) -> None:
         """Run the calls of one group. If this raises or returns early, the call at which it stopped is undone."""
         function, encodings = self._method.taking(list(columns))
-        decoded = list(map(_decoded, encodings, columns.values()))
+        decoded = list(map(_decoded, encodings, columns.values(), strict=False))
         encode: Callable[[Any], Value] = self._method.encode_result
         kind = self._kind
         attributes = self._attributes

@@ -207,7 +207,7 @@ class ValueCopies:
             return
         try:
             contents = freeze(value)
-        except (TypeError, AttributeError):  # A default, or the result of an upgrade, may have another type.
+        except TypeError, AttributeError:  # A default, or the result of an upgrade, may have another type.
             return
         if contents is value:  # It is immutable, and Python may share it, as it does the empty tuple.
             return

@@ -6,15 +6,12 @@ import inspect
 import sys
 import types
 import typing
-from typing import TypeVar
 
 from raftcluster.internal.arguments import invalid
 from raftcluster.objects.replicated import Replicated
 
-R = TypeVar("R", bound=Replicated)
 
-
-def named(kind: type[R], name: str) -> type[R]:
+def named[R: Replicated](kind: type[R], name: str) -> type[R]:
     """Return a class that works like `kind`, but has its own data in the cluster.
 
         Visits = named(Counter, "visits")

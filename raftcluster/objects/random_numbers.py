@@ -10,13 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.objects.row_format import FACTS
 from raftcluster.objects.rows import ObjectRows
-
-T = TypeVar("T")
 
 _DRAWS: Final = b".draws"
 """The key of the row that counts the numbers drawn so far."""
@@ -43,7 +41,7 @@ class Random:
             raise ValueError(f"no number is between {low} and {high}")
         return low + self._draw() % (high - low + 1)
 
-    def choice(self, items: Sequence[T]) -> T:
+    def choice[T](self, items: Sequence[T]) -> T:
         """Return a random element of `items`. Raises `ValueError` if it is empty."""
         return items[self.randint(0, len(items) - 1)]
 

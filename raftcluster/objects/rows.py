@@ -16,7 +16,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.key_ranges import GAP_ROWS
 from raftcluster.internal.machines.machine_parts import NUMBER
-from raftcluster.internal.machines.row_index import Index, row_index
+from raftcluster.internal.machines.row_index import RowIndex, row_index
 from raftcluster.machine import Tables
 from raftcluster.objects.expiries import ExpiryIndex
 from raftcluster.objects.gaps import Gaps
@@ -357,7 +357,7 @@ class _UndoableTables:
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         return scan_back(self._tables, table, start, stop, limit)
 
-    def row_index(self, table: str, make: Callable[[], Index]) -> Index | None:
+    def row_index[Index: RowIndex](self, table: str, make: Callable[[], Index]) -> Index | None:
         return row_index(self._tables, table, make)
 
     def put(self, table: str, key: bytes, value: bytes) -> None:

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from raftcluster.objects.methods import Method
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def twin_of(handle: object, name: str) -> Any:
@@ -27,7 +25,7 @@ def twin_names(kind: type) -> list[str]:
     return [f"a{name}" for name in dir(kind) if name[0] != "_" and isinstance(getattr(kind, name, None), Method)]
 
 
-def has_twin(method: F) -> F:
+def has_twin[F: Callable[..., Any]](method: F) -> F:
     """Mark a plain method as having an asyncio twin, so that a mistaken `acall` raises an error naming the twin."""
     name = method.__name__
 

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from raftcluster.codec import Value
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.objects.table_type import TableType
 
-K = TypeVar("K")
-V = TypeVar("V")
-
 
 @dataclass(frozen=True, slots=True)
-class Change(Generic[K, V]):
+class Change[K, V]:
     """One write to a table, as yielded by a watch."""
 
     number: int
@@ -50,7 +47,7 @@ class WatchedKeys:
         return Change(item["number"], self._type.from_key(stored_key), value, is_deleted)
 
 
-class Watch(Closing, Generic[K, V]):
+class Watch[K, V](Closing):
     """An iterator that yields each `Change` of a table, blocking until the next. Returned by `BoundTable.watch`.
 
     It stops when it is closed, when its `with` block exits, or when its node closes. A worker's watch resumes after a
@@ -78,7 +75,7 @@ class Watch(Closing, Generic[K, V]):
         self._items.close()
 
 
-class AsyncWatch(Generic[K, V]):
+class AsyncWatch[K, V]:
     """A `Watch` for `async with` and `async for`. Returned by `BoundTable.awatch`.
 
     It starts watching when its `async with` block is entered, or else on the first iteration.

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from raftcluster.calls.call import Resumption, SocketCall
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
     from raftcluster.objects.api import Objects
 
-T = TypeVar("T")
 
 CALLS: Final = CallTable()
 
@@ -318,11 +317,13 @@ class RemoteObjects(ApiPart):
 class RemoteQueries(ApiPart):
     """Runs the function of a query in this process, and fetches the rows that it reads from the node."""
 
-    def query(self, machine: str, read: Callable[[ReadTables, int], T], consistency: Consistency, deadline: float) -> T:
+    def query[T](
+        self, machine: str, read: Callable[[ReadTables, int], T], consistency: Consistency, deadline: float
+    ) -> T:
         """Run a query. `deadline` covers all of its calls together."""
         return run_blocking(_query(as_coroutine(self._client.call), machine, read, consistency, deadline))
 
-    async def aquery(
+    async def aquery[T](
         self, machine: str, read: Callable[[ReadTables, int], T], consistency: Consistency, deadline: float
     ) -> T:
         """The asyncio version of `query`. `read` runs in the event loop."""
@@ -336,7 +337,7 @@ class RemoteQueries(ApiPart):
             return await _query(call, machine, read, consistency, left)
 
 
-async def _query(
+async def _query[T](
     call: Callable[..., Awaitable[Value]],
     machine: str,
     read: Callable[[ReadTables, int], T],

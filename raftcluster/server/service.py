@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self
 
 from raftcluster.calls.call import Right
 from raftcluster.calls.socket_path import CONTROL, WORKERS
@@ -41,13 +41,12 @@ if TYPE_CHECKING:
 
 log = get_queued_logger("raftcluster.service")
 
-NodeT = TypeVar("NodeT", bound=CoreNode)
 
 READY_SECONDS: Final = 10.0
 """How long an extension may wait for a quorum before it starts listening."""
 
 
-class CoreService(Stoppable, Generic[NodeT]):
+class CoreService[NodeT: CoreNode](Stoppable):
     """A context manager that runs a node and its servers. Subclasses define how the node is opened."""
 
     node: NodeT

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
 from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.assembly.operations import join
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 TESTING_SECONDS: Final = 60.0
 """Timeout for each wait in a test cluster. Generous because the test host may be heavily loaded."""
 
-T = TypeVar("T")
 Machine = StateMachine | Migration | Callable[[], StateMachine | Migration]
 
 LOOPBACK: Final = "127.0.0.1"
@@ -298,7 +297,7 @@ class Cluster:
                     self._open(number)
             except Excluded as error:
                 excluded.append(error.message)
-            except (DataVersion, Removed):
+            except DataVersion, Removed:
                 continue
         leader = self._wait_for_majority()
         excluded += [each.failure.message for each in self if isinstance(each.failure, Excluded)]
@@ -460,7 +459,7 @@ class Cluster:
 
     # ---- waiting
 
-    def _wait(self, attempt: Callable[[], T | None], what: str) -> T:
+    def _wait[T](self, attempt: Callable[[], T | None], what: str) -> T:
         """Retry `attempt` until it returns a true value, and return that. `what` describes the goal for `TimeoutError`.
 
         An attempt that raises `Unavailable` or `OutcomeUnknown` is also retried.

@@ -96,9 +96,7 @@ class TableChecker:
                 except RaftclusterError as error:
                     box.put(error)
 
-    def check(
-        self, mark: bytes, wanted: Sequence[KeyRange] | None, seconds: float = MARK_SECONDS
-    ) -> Generator[Value, None, None]:
+    def check(self, mark: bytes, wanted: Sequence[KeyRange] | None, seconds: float = MARK_SECONDS) -> Generator[Value]:
         """Yield the frames of an answer, as described in `answer`.
 
         The mark must not be proposed until the first frame has been yielded. If `wanted` is given, the answer contains

@@ -112,7 +112,7 @@ class Verifier:
         mark: bytes,
         wanted: Sequence[KeyRange] | None,
         on_stream: Callable[[MessageStream], None],
-    ) -> Generator[Value, None, None]:
+    ) -> Generator[Value]:
         """Yield the frames of a member's answer. For a remote member, `on_stream` is called with the connection."""
         if node_id == self._node_id:
             yield from self._checker.check(mark, wanted)

@@ -11,7 +11,7 @@ from functools import partial
 from hashlib import blake2b, sha256
 from io import BytesIO
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from raftcluster import Envelope, Node, NodeHealth
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, StorageRefusal, Unavailable
@@ -26,8 +26,6 @@ from tests.chaos import ledger
 from tests.chaos.recorder import Recorder
 from tests.checkers.objects import READS, Request
 from tests.support.object_requests import ObjectRequests, closing_requests, perform
-
-T = TypeVar("T")
 
 EPOCH_SECONDS = 6.0
 """A new set of keys begins this often, so that no key's history grows beyond what can be searched."""
@@ -75,7 +73,7 @@ class Client(threading.Thread, ABC):
     def end(self) -> None:
         self._ending.set()
 
-    def attempt(
+    def attempt[T](
         self, op: str, act: Callable[[], T], shown: Callable[[T], Any], **arguments: Any
     ) -> tuple[str, T | None]:
         """Make and record a call. Return ("ok", result), ("never", None) or ("unknown", None)."""

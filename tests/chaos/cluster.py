@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.chaos.clients import epoch
 from tests.chaos.network import Network
@@ -20,8 +20,6 @@ from tests.checkers import catching_up
 from tests.checkers.gaps import Loss
 from tests.checkers.greylisting import Rules
 from tests.support.helpers import eventually
-
-T = TypeVar("T")
 
 SMALL_MIB = 192
 START_SECONDS = 180.0
@@ -119,7 +117,7 @@ class ChaosCluster:
         node.open()
         eventually(lambda: node.id in self.voters(), START_SECONDS, f"{node.name} votes")
 
-    def retried(self, act: Callable[[], T], what: str, seconds: float = START_SECONDS) -> T:
+    def retried[T](self, act: Callable[[], T], what: str, seconds: float = START_SECONDS) -> T:
         """Retry a command while the cluster cannot carry it out, as an administrator would."""
         end = time.monotonic() + seconds
         while True:
@@ -150,7 +148,7 @@ class ChaosCluster:
         for node in self.active_nodes():
             try:
                 found[node.number] = node.ask("status", timeout=STATUS_SECONDS)
-            except (Refused, DriverTimeout):
+            except Refused, DriverTimeout:
                 continue
         return found
 
@@ -176,7 +174,7 @@ class ChaosCluster:
             return False
         try:
             states = [node.ask("settled", timeout=STATUS_SECONDS) for node in self.nodes]
-        except (Refused, DriverTimeout):
+        except Refused, DriverTimeout:
             return False
         leader, last, applied, stable = states[0]
         return leader is not None and last == applied and stable and all(state == states[0] for state in states)

@@ -96,9 +96,9 @@ class Counted(threading.Thread):
         try:
             told = self.node.ask("checks", [event.mail for event in asked])
             self.status = self.node.ask("status")
-        except (Refused, DriverTimeout):
+        except Refused, DriverTimeout:
             return
-        except (AssertionError, BrokenPipeError):  # it was killed
+        except AssertionError, BrokenPipeError:  # it was killed
             self._back()
             return
         self.asked += len(asked)

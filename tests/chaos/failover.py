@@ -121,7 +121,7 @@ def failover(directory: Path, seed: int, size: int, wanted: int) -> bool:
         with ChaosCluster(size, directory, seed, faulty_disks=False) as cluster:
             kills = kill_leaders(cluster, directory, wanted)
             final = finish(cluster)
-    except (AssertionError, OSError):
+    except AssertionError, OSError:
         traceback.print_exc()
         return False
     history = History(directory.glob("*.history"))

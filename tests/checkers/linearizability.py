@@ -10,7 +10,7 @@ import math
 from collections.abc import Hashable, Iterable, Sequence
 from heapq import heappop, heappush
 from itertools import count
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 STATES: Final = 400_000
 """States visited before the search gives up."""
@@ -30,18 +30,13 @@ class Timed(Protocol):
     def ret(self) -> float: ...
 
 
-S = TypeVar("S", bound=Hashable)
-T = TypeVar("T", bound=Timed)
-T_contra = TypeVar("T_contra", bound=Timed, contravariant=True)
-
-
-class Model(Protocol[S, T_contra]):
+class Model[S: Hashable, T: Timed](Protocol):
     """A sequential specification."""
 
-    def after(self, state: S, step: T_contra) -> Iterable[S]:
+    def after(self, state: S, step: T) -> Iterable[S]:
         """The states that the step may leave; none if it cannot have its result in this one."""
 
-    def is_observation(self, step: T_contra) -> bool:
+    def is_observation(self, step: T) -> bool:
         """True if the step, with its result, changes no state whatever."""
 
 
@@ -49,7 +44,9 @@ class Undecided(Exception):
     """The search was given up: too many operations overlap."""
 
 
-def search(history: Iterable[T], model: Model[S, T], initial: S, states: int = STATES) -> str | None:
+def search[T: Timed, S: Hashable](
+    history: Iterable[T], model: Model[S, T], initial: S, states: int = STATES
+) -> str | None:
     """Return None if the history is linearizable, or else describe where it fails. May raise `Undecided`."""
     steps = sorted(history, key=lambda step: (step.call, step.ret))
     known = sum(1 << i for i, step in enumerate(steps) if step.ret < math.inf)

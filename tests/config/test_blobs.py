@@ -331,7 +331,7 @@ def test_blobs_are_kept_only_while_the_history_references_them(changes: list[tup
                 host.faults = [None, None, ("before", Unavailable("killed"))] if given_up else []
                 try:
                     config.set(key, value) if salt is not None else config.delete(key)
-                except (Rejected, Unavailable):
+                except Rejected, Unavailable:
                     continue
             host.faults = []
             host.expire()

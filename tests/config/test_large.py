@@ -49,7 +49,7 @@ def put(node: Node, number: int) -> None:
     def done() -> bool:
         try:
             node.config.set("rules/all", document(number), deadline=10.0)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return False
         return True
 

@@ -132,7 +132,7 @@ def wait_until_closed(attacker: Client) -> bool:
     try:
         while True:
             attacker.receive()
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         return True
 
 

@@ -117,7 +117,7 @@ class Asker(threading.Thread):
                     recipient="box@example.org",
                     instance=f"{self.name}.{stranger.number}.{stranger.asked}",
                 )
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 self.seen.moved += 1
                 self._leave()
                 self._ending.wait(AWAY_SECONDS)

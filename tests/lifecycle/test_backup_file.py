@@ -30,7 +30,7 @@ def header(index: int = 7) -> BackupHeader:
 
 
 def snapshot(rows: dict[str, list[tuple[bytes, bytes]]], size: int = 1_000) -> Snapshot:
-    def chunks() -> Generator[Chunk, None, None]:
+    def chunks() -> Generator[Chunk]:
         for table, found in rows.items():
             for start in range(0, len(found), size):
                 yield table, found[start : start + size]

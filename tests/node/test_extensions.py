@@ -512,7 +512,7 @@ def test_extension_calls_are_rejected_without_the_required_permission(directory:
         for name in ("work", "own", "change", "read"):
             try:
                 client.call(f"mine.{name}")
-            except (MissingPrivilege, Rejected):
+            except MissingPrivilege, Rejected:
                 continue
             found.add(name)
         return found

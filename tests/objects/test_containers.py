@@ -101,7 +101,7 @@ def test_set_can_be_modified_through_async_methods():
     assert list(blocked) == ["c"]
 
 
-class OwnNames(Generic[T]):
+class OwnNames(Generic[T]):  # noqa: UP046 - programs still use this spelling
     """A command, a table and a plain method with the names of methods of `Set`."""
 
     update = Table(int)

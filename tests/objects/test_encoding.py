@@ -44,7 +44,7 @@ class Twin:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - programs still use this spelling
     content: T
 
 
@@ -60,7 +60,7 @@ class Row(TypedDict):
 
 @dataclass
 class Tree:
-    children: "list[Tree]"
+    children: list[Tree]
 
 
 VALUES = [

@@ -88,7 +88,7 @@ def background_calls(handle, user):
                 count, request = count + 1, os.urandom(16)
             except TryAgain:  # No call may be refused during the upgrade.
                 raise
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 continue
         return count
 

@@ -88,7 +88,7 @@ def has_history() -> bool:
     """Tell whether `extract` can find every release. It cannot in a download or a shallow clone, or without git."""
     try:
         git(ROOT, "rev-list", "--no-walk", *COMMITS.values(), "--")
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         return False
     return True
 

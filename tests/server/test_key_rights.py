@@ -178,7 +178,7 @@ def successful_routes(client, target: Target, group: str) -> dict[str, set[str]]
             target.put(present)
             try:
                 response = repr(answer(client, node, call, arguments))
-            except (MissingPrivilege, Rejected):
+            except MissingPrivilege, Rejected:
                 response = ""
             has_compared = bool(response and arguments.get("conditions"))
             is_named = name.endswith(".keys") and target.key in response

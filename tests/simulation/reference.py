@@ -215,6 +215,6 @@ def membership_change(command: bytes) -> tuple[str, str] | None:
         return None
     try:
         action, node = codec.unpack(command[1:])
-    except (FrameError, ValueError, TypeError):
+    except FrameError, ValueError, TypeError:
         return None
     return action, node

@@ -59,7 +59,7 @@ class TablesOnDisk:
         for _ in range(times):
             self.write(pages(ROWS))
 
-    def read(self) -> Generator[Chunk, None, None]:
+    def read(self) -> Generator[Chunk]:
         """Begin a read that has one row in each chunk."""
         snapshot = self.store.snapshot(KIB)
         assert snapshot is not None

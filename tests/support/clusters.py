@@ -29,7 +29,7 @@ def join_with_retries(path: Path, **how: Any) -> None:
             raftcluster.join(path, **how)
         except TryAgain:  # The member has answered, so this is no timeout.
             raise
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return False
         return True
 

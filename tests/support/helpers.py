@@ -12,9 +12,6 @@ import timeit
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import cycle, islice
-from typing import TypeVar
-
-T = TypeVar("T")
 
 SEED = int(os.environ.get("SEED", "1"))
 """The seed of the tests that draw random input. The same commit gives the same result, and `SEED=2 ./run test` tries
@@ -37,7 +34,7 @@ UNREACHABLE = "/" + "x" * 256
 """This name is too long to be looked up. It stands for a path in a closed folder, which would not stop root."""
 
 
-def eventually(condition: Callable[[], T], deadline_s: float = 60.0, what: str = "the condition") -> T:
+def eventually[T](condition: Callable[[], T], deadline_s: float = 60.0, what: str = "the condition") -> T:
     """Poll `condition`, and return its first true value.
 
     Raises:
@@ -59,7 +56,7 @@ def eventually(condition: Callable[[], T], deadline_s: float = 60.0, what: str =
     return value
 
 
-def _last_attempt(condition: Callable[[], T], headline: str) -> T:
+def _last_attempt[T](condition: Callable[[], T], headline: str) -> T:
     # Many short-lived processes import this module, and only a failure needs these.
     from tests.support.node_states import describe_nodes
     from tests.support.observed_call import call_and_observe

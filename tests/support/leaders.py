@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.support.helpers import eventually
 
-T = TypeVar("T")
 
-
-def agreed_leader(statuses: Callable[[], Mapping[T, Mapping[str, Any]]], seconds: float) -> T:
+def agreed_leader[T](statuses: Callable[[], Mapping[T, Mapping[str, Any]]], seconds: float) -> T:
     """Wait until all nodes in `statuses()` agree that one of them is the leader, and return its key."""
 
     def agreed() -> list[T]:

@@ -10,7 +10,6 @@ import asyncio
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from raftcluster import codec
 from raftcluster.codec import Value
@@ -20,7 +19,6 @@ from raftcluster.internal.host import Completion, Consistency
 from raftcluster.internal.retries.request_ids import request_id
 from raftcluster.machine import ReadTables, StateMachine
 
-T = TypeVar("T")
 Rows = dict[str, dict[bytes, bytes]]
 
 
@@ -182,7 +180,7 @@ class LocalHost:
         else:
             callback(result, None)
 
-    def query(
+    def query[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],
@@ -195,7 +193,7 @@ class LocalHost:
                 raise self.failure
             return read(self.tables[machine], self.now)
 
-    async def aquery(
+    async def aquery[T](
         self,
         machine: str,
         read: Callable[[ReadTables, int], T],

@@ -440,7 +440,7 @@ class MemoryTables(_Health):
         self._unseen.clear()
         self._replaced = False
 
-    def _chunks(self, tables: dict[str, Rows], chunk_bytes: int) -> Generator[Chunk, None, None]:
+    def _chunks(self, tables: dict[str, Rows], chunk_bytes: int) -> Generator[Chunk]:
         for table in sorted(tables):
             chunk: list[Row] = []
             size = 0

@@ -140,7 +140,7 @@ class ObjectRequests:
         return Request("queue", "", *random.choice(choices))
 
 
-def closing_requests(parts: Iterable[str]) -> Generator[Request, Any, None]:
+def closing_requests(parts: Iterable[str]) -> Generator[Request, Any]:
     """Yield the requests that end a history: they read everything and empty the queue, so that any loss shows.
 
     The caller sends the result of each request into the generator.

@@ -7,9 +7,6 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from types import CodeType, FrameType
-from typing import TypeVar
-
-T = TypeVar("T")
 
 MAX_LINES = 40
 
@@ -19,7 +16,7 @@ _abbreviated.maxdict = _abbreviated.maxlist = _abbreviated.maxset = _abbreviated
 _abbreviated.maxlevel = 3
 
 
-def call_and_observe(condition: Callable[[], T]) -> tuple[T, list[str]]:
+def call_and_observe[T](condition: Callable[[], T]) -> tuple[T, list[str]]:
     """Call `condition` once. Return its result, and lines with its variables and the results of its Python calls."""
     here = sys._getframe()
     lines: deque[str] = deque(maxlen=MAX_LINES)

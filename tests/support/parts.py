@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import Any, TypeVar
-
-T = TypeVar("T", bound=Any)
+from typing import Any
 
 
 @contextmanager
-def closing_part(part: T) -> Iterator[T]:
+def closing_part[T: Any](part: T) -> Iterator[T]:
     """Like `closing`, for a part such as a `Config`, which only its node can close."""
     with closing(part._internals):
         yield part

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import psutil
 
@@ -26,8 +26,6 @@ from tests.support.clusters import join_with_retries
 from tests.support.fork_server import ForkedChild
 from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 from tests.support.leaders import agreed_leader
-
-T = TypeVar("T")
 
 SECONDS = 60.0
 NEAR_ENTRIES = 50
@@ -269,7 +267,7 @@ class ServedCluster:
                 node.kill()
 
 
-def retried(act: Callable[[], T], what: str, seconds: float = SECONDS) -> T:
+def retried[T](act: Callable[[], T], what: str, seconds: float = SECONDS) -> T:
     """Call `act` until the cluster accepts the request, as an administrator would, and return its result."""
     end = time.monotonic() + seconds
     while True:

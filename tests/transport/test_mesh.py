@@ -605,7 +605,7 @@ def test_member_removed_during_the_handshake_cannot_use_a_stream(nodes: Nodes, m
     monkeypatch.setattr(handshake, "check_hello", racing)
     try:
         stream = b.mesh.open_stream("a", handshake.SNAPSHOT)
-    except (Unavailable, LinkRefused):
+    except Unavailable, LinkRefused:
         return  # the acceptor was quicker
     with pytest.raises(Unavailable, match=r"closed|reset|ended"):
         stream.receive(limits.FRAME_SECONDS / 2)  # the service itself would wait twice as long

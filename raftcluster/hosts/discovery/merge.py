@@ -11,12 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.hosts.addresses import canonical, is_address
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Sighting, State
 
-T = TypeVar("T")
 _ORDER: Final = list(State)
 
 
@@ -126,5 +125,5 @@ def _without_loopback(addresses: Iterable[str]) -> list[str]:
     return [each for each in addresses if not ip_address(each).is_loopback]
 
 
-def _unique(values: Iterable[T]) -> list[T]:
+def _unique[T](values: Iterable[T]) -> list[T]:
     return list(dict.fromkeys(values))

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from xml.etree import ElementTree
 
 from raftcluster.errors import Refusal, Unavailable
@@ -25,7 +25,6 @@ CONF: Final = "/etc/corosync/corosync.conf"
 _CMAP: Final = re.compile(r"^(\S+) \(([a-z0-9]+)\) = (.*)$")
 _ADDRESS: Final = re.compile(r"ip\(([^)]+)\)")
 _MEMBERS: Final = ("runtime.members", "runtime.totem.pg.mrp.srp.members")  # corosync 3, and 2
-T = TypeVar("T")
 
 
 class ClusterNode(NamedTuple):
@@ -48,7 +47,7 @@ class Pacemaker:
         site = inquiry.site
         remarks: list[str] = []
 
-        def query(command: str, parse: Callable[[str], T]) -> T | None:
+        def query[T](command: str, parse: Callable[[str], T]) -> T | None:
             try:
                 return parse(site.run(*command.split()))
             except (Refusal, Unavailable) as error:

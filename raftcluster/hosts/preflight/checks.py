@@ -383,7 +383,7 @@ def _blocking_chains(facts: HostFacts, port: int) -> list[Obstacle] | None:
     """Return the firewall chains that block or may block the port, or None if the rules have an unknown format."""
     try:
         return obstacles(facts.ruleset or [], port)
-    except (LookupError, TypeError, ValueError, AttributeError, StopIteration):  # the listing is remote input
+    except LookupError, TypeError, ValueError, AttributeError, StopIteration:  # the listing is remote input
         return None
 
 

@@ -271,7 +271,7 @@ def _assignments(text: str) -> dict[str, str]:
 def _object(text: str) -> dict[str, Any] | None:
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) else None
 

@@ -80,7 +80,7 @@ def parse_keys(text: str) -> list[HostKey]:
             continue
         try:
             base64.b64decode(parts[2], validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             continue
         found.add(HostKey(parts[1], parts[2]))
     return sorted(found, key=lambda each: KINDS.find(each.kind.removeprefix("ssh-").split("-")[0]))
@@ -115,7 +115,7 @@ def host_names(files: Iterable[Path]) -> list[str]:
             with open_file(file) as opened:
                 content = read_limited(opened, KNOWN_HOSTS_BYTES, "shorten it", str(file))
             text = to_text(content, str(file), "surrogateescape")
-        except (OSError, Rejected):  # Shell completion has no way to report errors.
+        except OSError, Rejected:  # Shell completion has no way to report errors.
             continue
         for line in text.splitlines():
             words = line.partition("#")[0].split()

@@ -7,13 +7,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 @contextmanager
-def set_temporarily(variable: ContextVar[T], value: T) -> Iterator[None]:
+def set_temporarily[T](variable: ContextVar[T], value: T) -> Iterator[None]:
     """Set `variable` to `value` within the block, and restore its previous value afterward."""
     token = variable.set(value)
     try:

@@ -9,25 +9,22 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.internal.concurrency.threads import has_result, log_error, run_on_thread
-
-Member = TypeVar("Member")
-Answer = TypeVar("Answer")
 
 _STOP_SECONDS: Final = 1.0
 """Polling interval at which a wait for answers checks whether it should stop."""
 
 
-def ask_all(
+def ask_all[Member, Answer](
     thread_name: str, ask: Callable[[Member], Answer], members: Iterable[Member], seconds: float
 ) -> dict[Member, Answer]:
     """Call `ask` for each member, and return the answers that arrive within `seconds`."""
     return dict(answers_within(start_questions(thread_name, ask, members), seconds))
 
 
-def start_questions(
+def start_questions[Member, Answer](
     thread_name: str, ask: Callable[[Member], Answer], members: Iterable[Member]
 ) -> dict[Member, Future[Answer]]:
     """Start `ask` for each member, without waiting. Raises `RuntimeError` if a thread cannot be started."""
@@ -38,7 +35,7 @@ def start_questions(
     return questions
 
 
-def answers_within(
+def answers_within[Member, Answer](
     questions: Mapping[Member, Future[Answer]], seconds: float, is_stopped: Callable[[], bool] = lambda: False
 ) -> Iterator[tuple[Member, Answer]]:
     """Yield (member, answer) pairs as the answers arrive, for at most `seconds`, which may be infinite.

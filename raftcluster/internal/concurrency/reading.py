@@ -6,17 +6,15 @@ import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftcluster.internal.concurrency.threads import run_on_thread
-
-T = TypeVar("T")
 
 _ERROR_SECONDS: Final = 1.0
 """Maximum time that an error is cached, because the next read may succeed."""
 
 
-class Reading(Generic[T]):
+class Reading[T]:
     """Runs `read` on a thread, never concurrently with itself, and caches its result for `lifetime` seconds.
 
     Only the tasks of one event loop may use it.

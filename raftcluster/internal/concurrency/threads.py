@@ -14,18 +14,15 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from raftcluster.internal.concurrency.context_variables import start_without_context
 from raftcluster.internal.reporting.loggers import get_queued_logger
 
 log = get_queued_logger("raftcluster.node")
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def run_on_thread(name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
+def run_on_thread[**P, T](name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
     """Call `function` on a new daemon thread named `name`. The call cannot be canceled.
 
     Raises `RuntimeError` if the thread cannot be started.
@@ -65,7 +62,7 @@ class ThreadPool(Executor):
         # None is a sentinel that stops the thread that receives it.
         self._work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
 
-    def submit(self, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
         """Schedule a call to `function`. Raises `RuntimeError` if the pool has no thread and cannot start one."""
         if len(self._threads) < min(self._size, len(self._unfinished) + 1):
             self._add_thread()
@@ -97,13 +94,13 @@ class ThreadPool(Executor):
             work()
             del work  # An idle thread must not keep large arguments alive.
 
-    def _run(self, future: Future[T], call: Callable[[], T]) -> None:
+    def _run[T](self, future: Future[T], call: Callable[[], T]) -> None:
         if future.set_running_or_notify_cancel():
             _complete(future, call)
         self._unfinished.discard(future)
 
 
-def _complete(future: Future[T], call: Callable[[], T]) -> None:
+def _complete[T](future: Future[T], call: Callable[[], T]) -> None:
     try:
         future.set_result(call())
     except BaseException as error:  # noqa: BLE001 - The thread that waits for the future raises it.

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal.host import Host
-
-T = TypeVar("T")
 
 CONFIRM_SECONDS: Final = 3.0
 """How long a lookup that has found nothing waits for a quorum. Longer than an election."""
 
 
-def look_up(host: Host, machine: str, find: Callable[[], T], missing: type[Rejected] = Rejected) -> T:
+def look_up[T](host: Host, machine: str, find: Callable[[], T], missing: type[Rejected] = Rejected) -> T:
     """Return the result of `find`, which reads the local tables of `machine`, and raises `missing` if it finds nothing.
 
     What this node has is found at once, even without a quorum. Otherwise the node catches up, and looks again.

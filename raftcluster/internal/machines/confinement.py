@@ -14,11 +14,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftcluster.errors import Rejected, StorageRefusal
-
-T = TypeVar("T")
 
 HOST_FAULTS: Final = (StorageRefusal, MemoryError)
 """Errors that occur on one host but not on the others, and therefore must never determine a result."""
@@ -61,7 +59,7 @@ class _Thread(threading.local):
 _thread: Final = _Thread()
 
 
-def run_read(read: Callable[..., T], *arguments: Any) -> T:
+def run_read[T](read: Callable[..., T], *arguments: Any) -> T:
     """Call `read(*arguments)` within a `Confinement`, and return its result.
 
     One of the `HOST_FAULTS` in a table access is raised even if `read` caught it.

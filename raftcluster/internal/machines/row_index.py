@@ -7,7 +7,7 @@ An index is not replicated, and a node may lose it at any time, so it may only a
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftcluster.machine import ReadTables
 
@@ -19,10 +19,7 @@ class RowIndex(Protocol):
         """Take in a write, or the undo of one. The value is empty for a removed row."""
 
 
-Index = TypeVar("Index", bound=RowIndex)
-
-
-def row_index(tables: ReadTables, table: str, make: Callable[[], Index]) -> Index | None:
+def row_index[Index: RowIndex](tables: ReadTables, table: str, make: Callable[[], Index]) -> Index | None:
     """Return the table's index, which `make` creates if there is none. Return None if these tables cannot keep one."""
     own = getattr(tables, "row_index", None)
     return None if own is None else own(table, make)

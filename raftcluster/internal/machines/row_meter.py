@@ -10,9 +10,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain, compress, islice, repeat
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class _ThreadState(threading.local):
@@ -23,7 +20,7 @@ class _ThreadState(threading.local):
 _thread = _ThreadState()
 
 
-def run_metered(read: Callable[[], T], rows: int, check: Callable[[], object]) -> T:
+def run_metered[T](read: Callable[[], T], rows: int, check: Callable[[], object]) -> T:
     """Return `read()`, and call `check` whenever its scans have passed over another `rows` rows.
 
     `check` raises to abort the read. Each scan must have a `stop`, because the cursors of an open-ended scan may be
@@ -48,7 +45,7 @@ def charge(rows: int) -> None:
         deque(islice(_thread.permits, rows), maxlen=0)
 
 
-def metered(rows: Iterator[T]) -> Iterator[T]:
+def metered[T](rows: Iterator[T]) -> Iterator[T]:
     """Return the same rows, counted toward this thread's metered read if there is one."""
     permits = _thread.permits
     return rows if permits is None else compress(rows, permits)

@@ -7,15 +7,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.machines.all_rows import ALL_ROWS
 from raftcluster.internal.machines.backward_scan import scan_back
-from raftcluster.internal.machines.row_index import Index, row_index
+from raftcluster.internal.machines.row_index import RowIndex, row_index
 from raftcluster.machine import ReadTables
-
-T = TypeVar("T")
 
 
 class _ScopedTables:
@@ -35,7 +32,7 @@ class _ScopedTables:
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         return scan_back(self._checked(), table, start, stop, limit)
 
-    def row_index(self, table: str, make: Callable[[], Index]) -> Index | None:
+    def row_index[Index: RowIndex](self, table: str, make: Callable[[], Index]) -> Index | None:
         return row_index(self._checked(), table, make)
 
     def _checked(self) -> ReadTables:
@@ -45,7 +42,7 @@ class _ScopedTables:
         return self._tables
 
 
-def run_scoped(read: Callable[[ReadTables, int], T], tables: ReadTables, time: int) -> T:
+def run_scoped[T](read: Callable[[ReadTables, int], T], tables: ReadTables, time: int) -> T:
     """Call `read(tables, time)`, with tables that raise `Rejected` if used afterward or from another thread."""
     scoped = _ScopedTables(tables)
     try:

@@ -16,16 +16,13 @@ from contextvars import ContextVar, copy_context
 from functools import partial, wraps
 from hashlib import blake2b, sha256
 from itertools import count
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from uuid import UUID
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import ID_BYTES as ID_BYTES
 from raftcluster.internal.host import ChosenId, derived_id
 from raftcluster.internal.retries.turns import Turns
-
-F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
 
 
 class _Ids:
@@ -115,7 +112,7 @@ def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
     return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
 
 
-def run_repetition(first_index: int | None, work: Callable[[], T]) -> T:
+def run_repetition[T](first_index: int | None, work: Callable[[], T]) -> T:
     """Run `work`, which may be the retry of a worker's call, and return its result.
 
     Unless `first_index` is None, an earlier attempt may have applied the commands of `work` after that log index.
@@ -151,7 +148,7 @@ def _drawing_from(ids: _Ids | None) -> Iterator[None]:
             _ids.set(outer)
 
 
-def draws_one_id(method: F) -> F:
+def draws_one_id[F: Callable[..., Any]](method: F) -> F:
     """Decorate a method so that it uses exactly one id of a `once` block, however many commands it proposes."""
     name = method.__name__
 

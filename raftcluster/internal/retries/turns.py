@@ -12,11 +12,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextvars import ContextVar
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftcluster.errors import Rejected
 
-Caller: TypeAlias = "asyncio.Task[Any] | threading.Thread"
+type Caller = asyncio.Task[Any] | threading.Thread
 
 _JOINS: Final = (asyncio.wait.__code__, asyncio.TaskGroup.__aexit__.__code__)
 

@@ -19,10 +19,8 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakKeyDictionary
-
-T = TypeVar("T")
 
 _descriptors: Final[dict[int, tuple[int, int]]] = {}
 """The device and inode of each registered descriptor's file.
@@ -71,7 +69,7 @@ def close_on_exec(path: str | os.PathLike[str]) -> None:
                 os.set_inheritable(descriptor, False)
 
 
-def on_fork(owner: T, listener: Callable[[T], None]) -> None:
+def on_fork[T](owner: T, listener: Callable[[T], None]) -> None:
     """Call `listener(owner)` in children that are forked while `owner` exists. May be called from any thread."""
     _watch()
     _listeners[owner] = listener

@@ -144,7 +144,7 @@ def lock_holder(directory: Path) -> int | None:
         with as_reader(), lock.open("rb") as file:
             last_holder = int(file.read(20))
         locks = Path("/proc/locks").read_text()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     is_held = re.search(rf"FLOCK +ADVISORY +WRITE +{last_holder} +\w+:\w+:{inode} ", locks)
     return last_holder if is_held else None

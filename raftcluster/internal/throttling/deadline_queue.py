@@ -11,9 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 MAX_IN_FLIGHT: Final = 4_096
 """Initial and maximum limit on the size of the work in flight. The last ticket to start may exceed the limit."""
@@ -36,7 +34,7 @@ def is_worth_starting(seconds_left: float, latency: float) -> bool:
     return seconds_left > min(2 * latency, LAST_START_SECONDS)
 
 
-class Ticket(Generic[T]):
+class Ticket[T]:
     """A piece of work that is due by the time `end`. `size` is the unfinished part, such as a number of checks."""
 
     __slots__ = ("ample_until", "end", "position", "size", "started_at", "work")
@@ -51,7 +49,7 @@ class Ticket(Generic[T]):
         """The size of the work in flight when this ticket started, including itself."""
 
 
-class DeadlineQueue(Generic[T]):
+class DeadlineQueue[T]:
     """The waiting tickets, and the count of the work in flight. Not thread-safe."""
 
     def __init__(self) -> None:

@@ -6,10 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Final, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Final
 
 PROGRESS_SECONDS: Final = 5.0
 
@@ -45,7 +42,7 @@ def repeated(show: Callable[[str], None], text: str) -> Iterator[Callable[[str],
         thread.join()
 
 
-def counted(items: Iterable[T], report: Callable[[str], None], what: str) -> Iterator[T]:
+def counted[T](items: Iterable[T], report: Callable[[str], None], what: str) -> Iterator[T]:
     """Yield the items, and report their number so far after every thousand, followed by `what`."""
     for count, item in enumerate(items, 1):
         yield item
@@ -53,7 +50,7 @@ def counted(items: Iterable[T], report: Callable[[str], None], what: str) -> Ite
             report(f"{count} {what}")
 
 
-def at_most_every(seconds: float, function: Callable[P, None]) -> Callable[P, None]:
+def at_most_every[**P](seconds: float, function: Callable[P, None]) -> Callable[P, None]:
     """Wrap `function` so that calls are dropped for the first `seconds`, and for as long after each one that ran."""
     ran_at = time.monotonic()
 

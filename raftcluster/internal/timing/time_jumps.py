@@ -49,7 +49,7 @@ def check_today(today: str, wall: float) -> None:
     """Raise `Rejected` unless the clock `wall` shows the date `today` in some time zone."""
     try:
         noon = datetime.strptime(today, "%Y-%m-%d").replace(hour=12, tzinfo=UTC)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         remedy = "give today's date as YYYY-MM-DD"
         raise Rejected(f"{today!a:.40} is not a valid date", subject="today", remedy=remedy) from None
     if abs(1000 * noon.timestamp() - wall) > (12 + 14) * 3_600_000:  # Time zones are up to 14 hours from UTC.

@@ -22,7 +22,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import Context
 from functools import wraps
 from operator import methodcaller
-from typing import Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
+from typing import Any, Concatenate, Final, NamedTuple, Protocol, Self, runtime_checkable
 from weakref import WeakKeyDictionary
 
 from raftcluster.internal import limits
@@ -38,17 +38,12 @@ from raftcluster.internal.waiting.flags import Doorbell, Flag
 from raftcluster.internal.waiting.steps import WRITES_AT_ONCE, NeedsThread, are_small, steps_of
 from raftcluster.internal.waiting.wakes import TaskWake
 
-S = TypeVar("S")
-P = ParamSpec("P")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-
 _NOTICEABLE_SECONDS = 0.1
 """Time that a call may wait for its turn without penalty. A longer wait is deducted from the call's deadline."""
 _write_slots: Final = CallSlots(WRITES_AT_ONCE)
 
 
-def twin(call: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
+def twin[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     """Return the asyncio variant of the method `call`. It has the same arguments, result and errors."""
     defaults = getattr(inspect.unwrap(call), "__kwdefaults__", None) or {}
     has_deadline = "deadline" in defaults or "consistency" in defaults
@@ -105,7 +100,7 @@ class Idle(NamedTuple):
     """Maximum time to wait before polling the cursor again. If None, only a signal ends the wait."""
 
 
-class Cursor(Protocol[T_co]):
+class Cursor[T](Protocol):
     """A position in a stream of items. Only one thread at a time calls `take`, but `fetch` may run concurrently."""
 
     def begin(self) -> None:
@@ -114,7 +109,7 @@ class Cursor(Protocol[T_co]):
     def passed(self) -> None:
         """Record that the reader has finished with the last item, since it is asking for the next one."""
 
-    def take(self) -> T_co | None:
+    def take(self) -> T | None:
         """Return the next loaded item, or None if there is none. Never blocks."""
 
     def fetch(self) -> Idle | None:
@@ -155,7 +150,7 @@ class _InThreads:
         return await in_thread(self._cursor.fetch)
 
 
-class Iteration(Closing, Generic[T]):
+class Iteration[T](Closing):
     """An iterator that blocks until the next item is available. To end it, close it or leave its `with` block.
 
     Only one thread may iterate. Any thread may call `close` and `signal`.
@@ -194,7 +189,7 @@ class Iteration(Closing, Generic[T]):
         self._wake.set()
 
 
-class AsyncIteration(Generic[T]):
+class AsyncIteration[T]:
     """An `Iteration` for `async for`. It is bound to the event loop in which it was created.
 
     It waits for the next item in that loop, and no item is lost if the wait is canceled. Any thread may call `close`
@@ -267,9 +262,6 @@ class Signalled(Protocol):
     def close(self) -> None: ...
 
 
-K = TypeVar("K", bound=Signalled)
-
-
 class Followers:
     """The iterations that an API has handed out, so that it can wake or close them all. Thread-safe.
 
@@ -280,12 +272,12 @@ class Followers:
         self._known: WeakKeyDictionary[Any, tuple[Callable[[Any], None], Callable[[Any], None]]] = WeakKeyDictionary()
         self._lock = threading.RLock()  # Reentrant, because a signal handler may make a nested call.
 
-    def add(self, one: K) -> K:
+    def add[K: Signalled](self, one: K) -> K:
         """Register an iteration, and return it."""
         self.add_with(one, methodcaller("signal"), methodcaller("close"))
         return one
 
-    def add_with(self, one: T, signal: Callable[[T], None], close: Callable[[T], None]) -> None:
+    def add_with[T](self, one: T, signal: Callable[[T], None], close: Callable[[T], None]) -> None:
         """Register an object whose methods for this are private. `signal` and `close` are those methods, unbound."""
         with self._lock:
             self._known[one] = signal, close
@@ -343,7 +335,7 @@ class LoopThread:
         self._thread = SupervisedPart(name).new_thread(self._run)
         self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` on the loop, wait for it, and return its result or raise its error."""
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 

@@ -14,7 +14,7 @@ import math
 import queue
 import threading
 from collections.abc import Callable, Hashable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal.system import forks
@@ -22,7 +22,6 @@ from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.internal.waiting.wakes import call_in_loop
 
-T = TypeVar("T")
 _Work = Callable[[], None]
 
 IDLE_SECONDS: Final = 0.2
@@ -39,12 +38,12 @@ _idle: Final[list[queue.SimpleQueue[_Work]]] = []
 forks.on_fork(_slots, lambda _: _idle.clear())
 
 
-async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
+async def in_thread[T](function: Callable[..., T], *arguments: Any) -> T:
     """Run `function(*arguments)` on a thread and return its result, like `asyncio.to_thread`."""
     return await in_thread_within(function, math.inf, lambda left: function(*arguments))
 
 
-async def in_thread_within(kind: Hashable, deadline: float, call: Callable[[float], T]) -> T:
+async def in_thread_within[T](kind: Hashable, deadline: float, call: Callable[[float], T]) -> T:
     """Wait for a slot among the calls of this `kind`, then run `call` on a thread with the seconds left of `deadline`.
 
     If the task is canceled, a call that has started keeps running, and keeps its slot until it finishes.

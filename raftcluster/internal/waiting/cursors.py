@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
@@ -21,10 +21,6 @@ from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.waiting.aio import AwaitedCursor, Cursor, Idle, PagedCursor
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 from raftcluster.machine import ReadTables
-
-R = TypeVar("R")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 PAGE: Final = limits.WORKER_WINDOW  # Items read at a time. A worker is sent whole pages.
 RETRY_SECONDS: Final = 0.2
@@ -39,14 +35,14 @@ class FellBehind(Rejected):
 class MachineQuery(Protocol):
     """Reads the tables of one state machine, as `Host.query` does."""
 
-    async def __call__(self, read: Callable[[ReadTables, int], T], *, consistency: Consistency = "local") -> T: ...
+    async def __call__[T](self, read: Callable[[ReadTables, int], T], *, consistency: Consistency = "local") -> T: ...
 
 
-class TwinCursor(Cursor[T_co], AwaitedCursor, Protocol[T_co]):
+class TwinCursor[T](Cursor[T], AwaitedCursor, Protocol):
     """A cursor with both blocking and async methods, so that threads and asyncio tasks can use it."""
 
 
-class StreamCursor(PagedCursor, Generic[T]):
+class StreamCursor[T](PagedCursor):
     """A cursor over the numbered items of one of this node's state machines, for both threads and asyncio tasks."""
 
     def __init__(
@@ -111,14 +107,16 @@ class StreamCursor(PagedCursor, Generic[T]):
         self._buffer.extend(items)
         return None if reached > before else Idle()
 
-    async def _query_blocking(self, read: Callable[[ReadTables, int], R], *, consistency: Consistency = "local") -> R:
+    async def _query_blocking[R](
+        self, read: Callable[[ReadTables, int], R], *, consistency: Consistency = "local"
+    ) -> R:
         return self._host.query(self._machine, read, consistency=consistency)
 
-    async def _query_in_loop(self, read: Callable[[ReadTables, int], R], *, consistency: Consistency = "local") -> R:
+    async def _query_in_loop[R](self, read: Callable[[ReadTables, int], R], *, consistency: Consistency = "local") -> R:
         return await self._host.aquery(self._machine, read, consistency=consistency)
 
 
-class ConsumerCursor(Generic[T]):
+class ConsumerCursor[T]:
     """A cursor for a consumer whose position in the stream is stored in the cluster. It wraps the cursor `items`.
 
     Asking for the next item acknowledges the previous one. After every `batch` items, and when there are no more to
@@ -191,7 +189,7 @@ class ConsumerCursor(Generic[T]):
         try:
             with outside_once():  # The number of commits depends on timing.
                 await advance(handled)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return Idle(RETRY_SECONDS)
         if self._handled == handled:  # Otherwise another task that shares the cursor has handled more items.
             self._uncommitted = 0

@@ -8,16 +8,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Generic, TypeVar
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal.waiting.aio import Idle, PagedCursor
 from raftcluster.internal.waiting.cursors import RETRY_SECONDS, TwinCursor
 
-T = TypeVar("T")
 
-
-class LateStartCursor(PagedCursor, Generic[T]):
+class LateStartCursor[T](PagedCursor):
     """A `TwinCursor` that retries the `begin` of another one in each `fetch`, until it succeeds."""
 
     def __init__(self, items: TwinCursor[T], may_retry: Callable[[Unavailable], bool]) -> None:

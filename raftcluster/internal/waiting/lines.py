@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from contextvars import copy_context
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, Refusal, TryAgain, Unavailable
 from raftcluster.internal import limits
@@ -27,8 +27,6 @@ from raftcluster.internal.retries.request_ids import RepeatedIds
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle
 from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, as_coroutine, run_blocking
-
-T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.05
 """Interval at which the first waiter in a queue polls if changes are not signaled."""
@@ -58,7 +56,7 @@ class Outlook(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class _Waiter(Generic[T]):
+class _Waiter[T]:
     """A thread or task in a wait queue."""
 
     wake: Wake
@@ -96,7 +94,7 @@ class Lines:
         """Reset in a forked child, which has none of its parent's threads."""
         self._begin()
 
-    def wait(self, name: str, seconds: float, look: Callable[[], Outlook], attempt: Callable[[bool], T]) -> T:
+    def wait[T](self, name: str, seconds: float, look: Callable[[], Outlook], attempt: Callable[[bool], T]) -> T:
         """Wait in a line until an attempt succeeds, even across elections and restarts of a worker's node.
 
         Args:
@@ -123,7 +121,7 @@ class Lines:
             self._leave(name, waiter)
             raise
 
-    async def await_(
+    async def await_[T](
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
     ) -> T:
         """The asyncio version of `wait`. A canceled attempt must release whatever it acquired."""
@@ -164,7 +162,7 @@ class Lines:
         """
         return self._is_signalled
 
-    async def _wait(self, name: str, seconds: float, waiter: _Waiter[T]) -> T:
+    async def _wait[T](self, name: str, seconds: float, waiter: _Waiter[T]) -> T:
         end = time.monotonic() + seconds
         wake = waiter.wake
         with self._place(name, waiter) as line:
@@ -187,7 +185,7 @@ class Lines:
                         raise
                     await wake.sleep(RETRY_SECONDS)
 
-    async def _attempt(self, waiter: _Waiter[T], end: float) -> T:
+    async def _attempt[T](self, waiter: _Waiter[T], end: float) -> T:
         """Make one attempt. If its outcome is unknown, retry until it is known or the deadline `end` has passed."""
         ids = RepeatedIds()
         unknown: OutcomeUnknown | None = None
@@ -196,7 +194,7 @@ class Lines:
                 try:
                     with ids.attempt():
                         return await waiter.attempt(unknown is not None)
-                except (NotRepeatable, TryAgain):
+                except NotRepeatable, TryAgain:
                     raise
                 except OutcomeUnknown as error:
                     # The first attempt is older than the retained results, so no retry can find its outcome.
@@ -217,7 +215,7 @@ class Lines:
         finally:
             waiter.is_invited = False
 
-    async def _pause(self, line: _Line, waiter: _Waiter[T]) -> float:
+    async def _pause[T](self, line: _Line, waiter: _Waiter[T]) -> float:
         """Return how many seconds the waiter can sleep.
 
         The first waiter in a queue checks the tables beforehand, and wakes as many waiters as can succeed, up to
@@ -237,7 +235,7 @@ class Lines:
         return pause if self._expect_signals() else min(pause, POLL_SECONDS)
 
     @contextmanager
-    def _place(self, name: str, waiter: _Waiter[T]) -> Iterator[_Line]:
+    def _place[T](self, name: str, waiter: _Waiter[T]) -> Iterator[_Line]:
         """Keep the waiter in its queue during the block. A waiter that is alone in its queue starts with an attempt."""
         with self._lock:
             line = self._lines.setdefault((name, waiter.wake.loop), OrderedDict([(waiter, None)]))
@@ -248,7 +246,7 @@ class Lines:
         finally:
             self._leave(name, waiter)
 
-    def _leave(self, name: str, waiter: _Waiter[T]) -> None:
+    def _leave[T](self, name: str, waiter: _Waiter[T]) -> None:
         """Remove the waiter from its queue if it is still there. Never leaves an empty queue, even if interrupted."""
         key = (name, waiter.wake.loop)
         with self._lock:

@@ -10,12 +10,9 @@ limit". With a timeout of a few microseconds, a busy CPU is enough to trigger th
 from __future__ import annotations
 
 from queue import Empty, SimpleQueue
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def get_within(queue: SimpleQueue[T], seconds: float | None) -> T:
+def get_within[T](queue: SimpleQueue[T], seconds: float | None) -> T:
     """Return the next item of a queue that only this thread reads.
 
     Raises `Empty` if there is none after `seconds`. If `seconds` is None, wait indefinitely.

@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextvars import ContextVar, copy_context
 from functools import partial, wraps
 from itertools import chain
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
@@ -23,8 +23,6 @@ from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.internal.waiting.wakes import run_blocking
 from raftcluster.machine import ReadTables
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Steps = Callable[..., Coroutine[Any, Any, Any]]
 
 WRITES_AT_ONCE: Final = 64
@@ -45,7 +43,7 @@ class NeedsThread(Exception):
     """The steps have changed nothing yet, and the call must be made again on a thread."""
 
 
-def stepwise(steps: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
+def stepwise[**P, T](steps: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
     """Turn a coroutine function into a blocking one, whose steps `steps_of` returns."""
 
     def run(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -94,7 +92,7 @@ def reserve_of(deadline: float) -> float:
     return 0.0 if _is_blocking.get() else min(deadline, LEAST_SECONDS)
 
 
-async def call(function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
+async def call[**P, T](function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
     """Call another stepwise function. In an event loop, any other function runs on a thread."""
     if _is_blocking.get():
         return function(*arguments, **named)
@@ -111,14 +109,14 @@ async def propose(host: Host, machine: str, command: Value, **options: Any) -> V
     return await host.apropose(machine, command, **options)
 
 
-async def query(host: Host, machine: str, read: Callable[[ReadTables, int], T], **options: Any) -> T:
+async def query[T](host: Host, machine: str, read: Callable[[ReadTables, int], T], **options: Any) -> T:
     """Read the tables of a state machine, as `Host.query` does."""
     if _is_blocking.get():
         return host.query(machine, read, **options)
     return await host.aquery(machine, read, **options)
 
 
-async def look_up(host: Host, machine: str, read: Callable[[ReadTables, int], T]) -> T:
+async def look_up[T](host: Host, machine: str, read: Callable[[ReadTables, int], T]) -> T:
     """Like a local `query`, for a `read` that only gets a few rows by their keys, and has no side effect.
 
     While the tick thread sleeps, the read runs on the calling thread. That spares a change a round trip to that thread.

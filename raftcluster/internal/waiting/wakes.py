@@ -12,13 +12,10 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class ThreadWake:
@@ -94,7 +91,7 @@ def call_in_loop(loop: asyncio.AbstractEventLoop, callback: Callable[..., object
         loop.call_soon_threadsafe(callback, *arguments)
 
 
-def as_coroutine(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+def as_coroutine[**P, T](function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
     """Make a blocking function awaitable within `run_blocking`. It still blocks, so no event loop may run it."""
 
     async def call(*arguments: P.args, **named: P.kwargs) -> T:
@@ -103,7 +100,7 @@ def as_coroutine(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]
     return call
 
 
-def run_blocking(work: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on this thread without an event loop, and return its result. It must never suspend."""
     try:
         work.send(None)

@@ -367,7 +367,7 @@ class EmptyHost:
         address = self._roster.hosts[name]
         try:
             self._join_cluster(self._path, address=address, token=token, progress=progress, **self._node_arguments())
-        except (StorageRefusal, MissingPrivilege, AddressInUse):
+        except StorageRefusal, MissingPrivilege, AddressInUse:
             raise
         except RaftclusterError as error:
             is_transient = isinstance(error, Unavailable | OutcomeUnknown) and not isinstance(error, TryAgain)

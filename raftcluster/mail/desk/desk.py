@@ -133,7 +133,7 @@ class Desk:
             inspect.signature(self.calls[name]).bind(author, **arguments)
             if any(type(value) is not (int if key == "number" else str) for key, value in arguments.items()):
                 raise TypeError
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             raise Declined(_MALFORMED) from None
         if self._running >= DESK_REQUESTS:
             raise Unavailable("The help desk is busy. Try again in a moment.")
@@ -141,7 +141,7 @@ class Desk:
         try:
             call = run_on_thread("raftcluster-desk", self.calls[name], author, **arguments)
             return json.dumps(await asyncio.wrap_future(call))
-        except (Declined, LogUnreadable):
+        except Declined, LogUnreadable:
             raise
         except RaftclusterError as error:
             what = f"{name} {arguments['id']}" if "id" in arguments else name

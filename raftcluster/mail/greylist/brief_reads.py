@@ -7,12 +7,10 @@ tick thread hangs, only the first read waits for it. Checks then continue with t
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.own_state import reading_own_state
-
-T = TypeVar("T")
 
 BRIEF_READ_SECONDS: Final = 0.2
 """Timeout for a read that a check is waiting for."""
@@ -27,7 +25,7 @@ class BriefReads:
         # True from a failed read until the tick thread's next turn.
         self._is_suspended = False
 
-    def run(self, read: Callable[[float], T]) -> T:
+    def run[T](self, read: Callable[[float], T]) -> T:
         """Call `read` with `BRIEF_READ_SECONDS` as its timeout, and return its result.
 
         After a read has raised `Unavailable`, further calls raise it immediately until the tick thread runs again.

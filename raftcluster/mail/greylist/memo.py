@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sized
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.mail.greylist.limits import CHECK_PARTS
 
 KEY_LENGTH: Final = 255
 """Maximum length of a key that is kept. SMTP allows no longer address or name."""
 
-K = TypeVar("K", bound=Sized)
-V = TypeVar("V")
 
-
-class Memo(dict[K, V]):
+class Memo[K: Sized, V](dict[K, V]):
     """A dictionary that computes missing values, and is cleared when it is full. May be used from any thread.
 
     A hit takes half as long as with `lru_cache`, which has to reorder its entries.

@@ -232,7 +232,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         """
         try:
             deadline = max(float(deadline), _LEAST_SECONDS)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise invalid("deadline", deadline, "give seconds") from None
         client, client_name, sender, recipient, instance, authenticated, spf_pass, helo, _ = mail
         flags = bool(authenticated), bool(spf_pass)

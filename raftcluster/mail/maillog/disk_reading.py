@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import wait
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftcluster.internal.concurrency.threads import log_error, run_on_thread
 
@@ -14,10 +14,7 @@ DISK_READ_SECONDS: Final = 0.5
 """How long a status request waits for the disk."""
 
 
-T = TypeVar("T")
-
-
-class DiskReading(Generic[T]):
+class DiskReading[T]:
     """A value that is read on a separate thread. While the disk hangs, the last value is returned. Thread-safe."""
 
     def __init__(self, read: Callable[[], T]) -> None:

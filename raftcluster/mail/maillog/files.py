@@ -267,7 +267,7 @@ def exported(folder: Path) -> int | None:
     """Return the exporter's saved position, or None if its file is missing or malformed. Raises `OSError`."""
     try:
         saved: Any = json.loads((folder / POSITION).read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     position = saved.get("position") if isinstance(saved, dict) else None
     return position if type(position) is int and position >= 0 else None

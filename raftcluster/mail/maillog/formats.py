@@ -281,7 +281,7 @@ def _address_pairs(client: str) -> str:
     text = client.partition("%")[0]
     try:
         packed = inet_pton(AF_INET6 if ":" in text else AF_INET, text)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     if len(packed) == 4 or packed.startswith(_MAPPED):
         return f" src={inet_ntop(AF_INET, packed[-4:])}"

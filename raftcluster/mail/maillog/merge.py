@@ -105,7 +105,7 @@ def greylist_entries(batches: Batches) -> Iterator[Logged]:
 class MergedLogInternals(NamedTuple):
     """The private member of `MergedLog` that serves its clients."""
 
-    line_batches: Callable[[], Generator[LineBatch, None, None]]
+    line_batches: Callable[[], Generator[LineBatch]]
 
 
 class MergedLog:
@@ -153,7 +153,7 @@ class MergedLog:
     def _internals(self) -> MergedLogInternals:
         return MergedLogInternals(self._line_batches)
 
-    def _line_batches(self) -> Generator[LineBatch, None, None]:
+    def _line_batches(self) -> Generator[LineBatch]:
         """Yield the batches without parsing them. This is an alternative to iterating over the log; do not do both."""
         try:
             yield from self._batches()

@@ -8,9 +8,7 @@ overdue. The queue is LIFO, because the newest check has the most time left.
 from __future__ import annotations
 
 import math
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 LEAST_CHECKS: Final = 16
 """Initial and minimum number of concurrent checks on an overloaded node."""
@@ -18,7 +16,7 @@ CALM_SECONDS: Final = 10.0
 """Time in seconds without an overdue check after which the node no longer counts as overloaded."""
 
 
-class CheckAdmission(Generic[T]):
+class CheckAdmission[T]:
     """The queue and adaptive concurrency limit for checks on an overloaded node. Used only by the server's thread."""
 
     def __init__(self, timely_seconds: float) -> None:

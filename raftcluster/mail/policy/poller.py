@@ -241,7 +241,7 @@ class PolicyPoller:
         for _ in range(self._limit + 1):
             try:
                 client, _ = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 self._warn("refused", f"cannot accept a connection: {error.strerror}")

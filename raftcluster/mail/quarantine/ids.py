@@ -25,7 +25,7 @@ def to_ident(id: str) -> bytes:
     """Convert an id to the bytes used in tables and commands. Raises `Rejected` if it is malformed."""
     try:
         ident = bytes.fromhex(id)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         ident = b""
     if len(ident) != ID_BYTES:
         raise Rejected(

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.absence import look_up
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import NAME, UnknownMessage
 
-T = TypeVar("T")
 
-
-def query_message(host: Host, read: Callable[[ReadTables, int], T], consistency: Consistency = "local") -> T:
+def query_message[T](host: Host, read: Callable[[ReadTables, int], T], consistency: Consistency = "local") -> T:
     """Run `read` as `Host.query` does. Raises `Unavailable` in place of an `UnknownMessage` that no quorum confirms."""
     if consistency == "linearizable":
         return host.query(NAME, read, consistency=consistency)

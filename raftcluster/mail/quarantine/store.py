@@ -163,7 +163,7 @@ class MessageStore:
                 path.unlink()
             self._update_index(ident, None)
 
-    def walk(self) -> Generator[list[str], None, None]:
+    def walk(self) -> Generator[list[str]]:
         """Yield the ids of all files in the folder, in batches, and pick up files that were added or deleted by hand.
 
         Raises storage errors.

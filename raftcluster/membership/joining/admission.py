@@ -328,7 +328,7 @@ class Admission:
         while self._invitation(asked["token"]) is None and time.monotonic() < end:
             try:
                 self._host.propose("cluster", attributed(invite, member.name, origin, reason))
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 self._wait(self._changes, limits.RESEND_SECONDS)
         stream.send({"progress": f"{member.name} was removed and invited again"})
 

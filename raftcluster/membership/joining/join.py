@@ -154,7 +154,7 @@ class FormerMember:
         stream.send(request)
         try:
             return receive_bundle(stream, on_progress, on_trial)
-        except (Rejected, TryAgain):
+        except Rejected, TryAgain:
             # A refusal before any progress means that this request did not remove the member.
             if not reports:
                 self.open_requests -= 1

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import wait
 from contextlib import closing
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal import limits
@@ -27,9 +27,6 @@ from raftcluster.transport.certificates import root_subject
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import NO_CLUSTER
 from raftcluster.transport.ports import Address
-
-H = TypeVar("H")
-A = TypeVar("A")
 
 
 class _Answer(NamedTuple):
@@ -108,7 +105,7 @@ def confirm_removal(directory: DataDirectory, warn: Callable[[str], None]) -> No
         raise unconfirmed_removal(node["name"])
 
 
-def ask_concurrently(ask: Callable[[H], A], hosts: Collection[H]) -> dict[H, A]:
+def ask_concurrently[H, A](ask: Callable[[H], A], hosts: Collection[H]) -> dict[H, A]:
     """Call `ask` for all hosts at once, and return the answers that arrive within `CALL_SECONDS`.
 
     Unlike with `fan_out.ask_all`, the answers keep the order of `hosts`, and an error of `ask` reaches the caller.

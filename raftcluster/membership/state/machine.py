@@ -99,7 +99,7 @@ class ClusterMachine(GatedMachine):
         verb, *arguments = command
         cluster = WritableClusterTables(tables)
         handler, types = COMMANDS[verb]
-        if len(arguments) != len(types) or not all(map(of_kind, arguments, types)):
+        if len(arguments) != len(types) or not all(map(of_kind, arguments, types, strict=True)):
             raise rejected("malformed", f"malformed arguments of {verb}", subject=verb)
         if verb != "genesis":
             if cluster.facts() is None:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.internal import limits
@@ -61,7 +61,6 @@ CERTIFICATE_BYTES: Final = 8_192
 Commands = Mapping[str, tuple[Callable[..., Value], tuple[object, ...]]]
 """A command table: each verb's handler and argument types. Called as `handler(tables, time, *arguments)`."""
 
-R = TypeVar("R", bound=TableRow)
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")
 
 
@@ -72,7 +71,7 @@ class ClusterTables:
         self.get = tables.get
         self.scan = tables.scan
 
-    def _read(self, table: str, key: bytes, kind: type[R]) -> R | None:
+    def _read[R: TableRow](self, table: str, key: bytes, kind: type[R]) -> R | None:
         row = self.get(table, key)
         return None if row is None else kind.unpack(row)
 
@@ -448,7 +447,7 @@ def of_kind(value: Value, kind: object) -> bool:
 
 def expect(values: Value, kinds: tuple[type, ...]) -> list[Value]:
     """Return `values`. Raises `Rejected` unless it is a list whose items have exactly the types in `kinds`."""
-    if not isinstance(values, list) or len(values) != len(kinds) or not all(map(of_kind, values, kinds)):
+    if not isinstance(values, list) or len(values) != len(kinds) or not all(map(of_kind, values, kinds, strict=True)):
         raise rejected("malformed", "malformed arguments")
     return values
 

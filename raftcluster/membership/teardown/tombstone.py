@@ -98,7 +98,9 @@ class DestructionStatement(TableRow):
         """Parse a statement. Raises `FrameError`."""
         statement = cls.unpack(data)
         kinds = (str, str, str, str, str, int, bytes, dict, bool)
-        if statement.context not in (CONTEXT, KEEP_DATA_CONTEXT) or not all(map(isinstance, statement.values(), kinds)):
+        if statement.context not in (CONTEXT, KEEP_DATA_CONTEXT) or not all(
+            map(isinstance, statement.values(), kinds, strict=False)
+        ):
             raise FrameError("not a tombstone's statement", subject="tombstone")
         for node_id, about in statement.members.items():
             types = list(map(type, about)) if isinstance(about, list) else []

@@ -30,7 +30,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
@@ -63,8 +63,6 @@ from raftcluster.membership.state.tables import (
     expect,
 )
 from raftcluster.membership.trust.manifests import MANIFEST, Manifest, ManifestLink, is_endorsed, majority
-
-V = TypeVar("V")
 
 COLLECT_TIMEOUT_MS: Final = 10_000
 """Timeout for certificate requests. A member that has not sent one by then counts as down.
@@ -843,11 +841,11 @@ def _ids_without(node_ids: Sequence[str], *unwanted: str) -> list[str]:
     return [node_id for node_id in node_ids if node_id not in unwanted]
 
 
-def _entries_without(by_node: Mapping[str, V], *unwanted: str) -> dict[str, V]:
+def _entries_without[V](by_node: Mapping[str, V], *unwanted: str) -> dict[str, V]:
     return {node_id: value for node_id, value in by_node.items() if node_id not in unwanted}
 
 
-def _with_entry(by_node: Mapping[str, V], node_id: str, value: V) -> dict[str, V]:
+def _with_entry[V](by_node: Mapping[str, V], node_id: str, value: V) -> dict[str, V]:
     """Return a copy of `by_node` with the entry set, sorted by node id so that equal contents pack to equal bytes."""
     entries = {**by_node, node_id: value}
     return dict(sorted(entries.items()))

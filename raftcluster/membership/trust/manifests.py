@@ -121,7 +121,7 @@ def are_signatures(signatures: Mapping[Value, Value]) -> bool:
 
 def _has_types(values: Value, kinds: tuple[type, ...]) -> bool:
     """Return True if `values` is a list whose items have exactly the types in `kinds`."""
-    return isinstance(values, list) and len(values) == len(kinds) and all(map(_has_type, values, kinds))
+    return isinstance(values, list) and len(values) == len(kinds) and all(map(_has_type, values, kinds, strict=True))
 
 
 def _has_type(value: Value, kind: type) -> bool:

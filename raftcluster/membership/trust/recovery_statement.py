@@ -133,7 +133,7 @@ class RecoveryStatement:
             if fingerprint(certificate) not in pins:
                 return None
             verify(certificate, statement._message(), signature)
-        except (FrameError, Rejected, TypeError, ValueError, AttributeError):
+        except FrameError, Rejected, TypeError, ValueError, AttributeError:
             return None
         return statement
 

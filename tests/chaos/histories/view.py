@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.status import MemberRow
@@ -15,7 +15,6 @@ from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.site import poll_for
 
 POLL_SECONDS = 0.3
-T = TypeVar("T")
 
 
 class Member(NamedTuple):
@@ -78,7 +77,7 @@ def committed_view(host: Host) -> View:
     return wait_for(read, Rule.ADVICE, f"{host.name} has no quorum")
 
 
-def wait_for(find: Callable[[], T | None], rule: Rule, complaint: str) -> T:
+def wait_for[T](find: Callable[[], T | None], rule: Rule, complaint: str) -> T:
     """Return the first true result of `find`. If there is none in time, the rule is broken."""
     for _ in poll_for(PATIENCE_SECONDS, POLL_SECONDS):
         if found := find():

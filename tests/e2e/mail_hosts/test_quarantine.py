@@ -95,7 +95,7 @@ def test_no_mail_is_lost_or_misdelivered_when_nodes_are_killed(
             def is_released() -> bool:
                 try:
                     site.client(routes[mail][1]).quarantine.release(ids[recipients[mail]], 1, claim=CLAIM_SECONDS)
-                except (Unavailable, OutcomeUnknown):  # That includes `Claimed`.
+                except Unavailable, OutcomeUnknown:  # That includes `Claimed`.
                     return False
                 except Rejected as error:
                     if error.code != "quarantine-delivered":

@@ -70,7 +70,7 @@ def entry(source: Source, index: int, machine: str, command: Callable[[], Any], 
         ]
         try:
             packed.append(source.take(source.byte()) if source.flag(64) else pack(made))
-        except (OverflowError, ValueError):  # msgpack cannot encode this value
+        except OverflowError, ValueError:  # msgpack cannot encode this value
             continue
     return (operations.REGULAR + operations.encode_entry(min(stamp, 2**64 - 1), packed), index, 1), stamp
 

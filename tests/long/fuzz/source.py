@@ -6,9 +6,7 @@ When the bytes are used up, every further choice is 0.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 EDGES: Final = (
     0,
@@ -51,7 +49,7 @@ class Source:
         number = self.byte() if bound <= 256 else self.byte() << 8 | self.byte()
         return number % bound
 
-    def choice(self, items: Sequence[T]) -> T:
+    def choice[T](self, items: Sequence[T]) -> T:
         """One of `items`."""
         return items[self.below(len(items))]
 

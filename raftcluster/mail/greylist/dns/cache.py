@@ -4,13 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class Cache(Generic[K, V]):
+class Cache[K, V]:
     """A cache that, when it is full, drops the entries that were least recently stored or touched.
 
     One thread owns the cache, but any thread may call `get`.

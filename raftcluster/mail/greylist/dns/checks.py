@@ -82,7 +82,7 @@ class DnsChecks:
                         is_open = mail.spf_pass or instance in newer or instance in older
                         findings = _SPF_OPEN if is_open else cached[1](mail.client, mail.client_name, spf)
             # The client's address has an IPv6 zone, or a field has the wrong type.
-            except (OSError, ValueError, TypeError, AttributeError):
+            except OSError, ValueError, TypeError, AttributeError:
                 findings = _SPF_OPEN
             found.append(findings)
         return found
@@ -113,7 +113,7 @@ class DnsChecks:
         """Return the SPF result of a mail that is no longer remembered, as in a long list of `check_many`."""
         try:
             spf = self.lookups.known_spf(spf_sender(mail)[1], packed_address(mail.client))
-        except (OSError, ValueError, TypeError, AttributeError):  # As in `findings`.
+        except OSError, ValueError, TypeError, AttributeError:  # As in `findings`.
             return ""
         return "" if spf is None else spf.result
 

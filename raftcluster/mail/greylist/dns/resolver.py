@@ -196,7 +196,7 @@ async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswe
         if is_truncated(message):
             async with asyncio.timeout(end - time.monotonic()):
                 message = await _exchange_by_tcp(server, question)
-    except (OSError, EOFError, OverflowError):
+    except OSError, EOFError, OverflowError:
         return None
     return to_answer(question, message)
 

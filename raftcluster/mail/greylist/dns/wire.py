@@ -104,7 +104,7 @@ def to_answer(question: bytes, message: bytes) -> DnsAnswer | None:
         answer = reader.answer(start, int.from_bytes(question[start - 4 : start - 2]), answers, authorities)
     except OverflowError:
         return DnsAnswer(None, limits.DNS_ABSENT_SECONDS)
-    except (struct.error, IndexError, ValueError):
+    except struct.error, IndexError, ValueError:
         return None
     if code == _NO_ERROR and not answer.texts and not _proves_absence(flags, reader.authority_kinds):
         return None

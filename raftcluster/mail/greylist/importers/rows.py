@@ -13,7 +13,7 @@ from typing import Final
 
 from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers.inventory import ROW_ERRORS, Inventory, TripletHistory
-from raftcluster.mail.greylist.importers.spool import Row, Spool
+from raftcluster.mail.greylist.importers.spool import Spool
 from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme
 from raftcluster.mail.greylist.machine import clients
 from raftcluster.mail.greylist.machine.clients import PASSES_MAX, ClientRecord, client_key
@@ -100,7 +100,7 @@ class InventoryRows:
         """
         self.inherited = SpooledRows(_join_records)
 
-    def _counted(self, rows: Spool[Row], what: str) -> Iterator[Row]:
+    def _counted[Row: tuple[object, ...]](self, rows: Spool[Row], what: str) -> Iterator[Row]:
         return counted(rows, self._progress, f"of {len(rows)} {what} converted")
 
     def _add_triplets(self, inventory: Inventory) -> None:

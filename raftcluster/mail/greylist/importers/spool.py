@@ -6,17 +6,15 @@ import os
 import weakref
 from collections.abc import Iterator
 from tempfile import TemporaryFile
-from typing import IO, Final, Generic, TypeVar
+from typing import IO, Final
 
 from raftcluster import codec
 from raftcluster.internal import limits
 
-Row = TypeVar("Row", bound=tuple[object, ...])
-
 _PART_BYTES: Final = 64 * limits.KIB
 
 
-class Spool(Generic[Row]):
+class Spool[Row: tuple[object, ...]]:
     """An append-only list of tuples of plain values, backed by a temporary file.
 
     The file is anonymous, and disappears with the object.

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 from _socket import AF_INET, AF_INET6, inet_ntop, inet_pton  # Importing pysyncobj breaks socket.inet_ntop.
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.mail.greylist.lists.patterns import NUMBERS
-
-T = TypeVar("T")
 
 BITS: Final = {4: 32, 6: 128}
 """The number of bits in an address of each IP version."""
@@ -24,14 +22,14 @@ def is_plain_network(text: str) -> bool:
     try:
         packed = inet_pton(family, address)
         shift = bits - NUMBERS[length]
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return False
     if not 0 <= shift < bits or int.from_bytes(packed) % (1 << shift):
         return False
     return family is AF_INET or inet_ntop(family, packed) == address
 
 
-def by_prefix(by_address: Mapping[str, T], version: int, shift: int) -> dict[int, T]:
+def by_prefix[T](by_address: Mapping[str, T], version: int, shift: int) -> dict[int, T]:
     """Rekey `by_address` by network prefix: each address as an integer, without its last `shift` bits.
 
     Malformed addresses are skipped.
@@ -42,6 +40,6 @@ def by_prefix(by_address: Mapping[str, T], version: int, shift: int) -> dict[int
     for address, value in by_address.items():
         try:
             table[from_bytes(inet_pton(family, address)) >> shift] = value
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return table

@@ -101,7 +101,7 @@ def to_number(address: str) -> tuple[int, int]:
     """Return the IP version and the address as a number, like `rules.client_bits` but faster."""
     try:
         packed = packed_address(address)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return rules.client_bits(address)
     return 4 if len(packed) == 4 else 6, int.from_bytes(packed)
 

@@ -231,7 +231,7 @@ def _network(pattern: str) -> str:
             if six.prefixlen >= _MAPPED_BITS and exact >> 32 == _MAPPED >> 32:
                 made = IPv4Network((int(six.network_address) - _MAPPED, six.prefixlen - _MAPPED_BITS))
                 exact -= _MAPPED
-    except (AddressValueError, NetmaskValueError, ValueError):
+    except AddressValueError, NetmaskValueError, ValueError:
         raise _wrong(CLIENT, pattern, "is no address and no network", "for example 192.0.2.0/24") from None
     if made.prefixlen == 0:
         raise _wrong(CLIENT, pattern, "is everybody", "narrow it down")

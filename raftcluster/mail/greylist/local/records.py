@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from struct import Struct, error
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
@@ -139,10 +139,7 @@ class _Row(Protocol):
     def pack(self) -> bytes: ...
 
 
-R = TypeVar("R", bound=_Row)
-
-
-class LocalTable(Generic[R]):
+class LocalTable[R: _Row]:
     """One of the node's local tables. Any method may raise the errors of the node's store.
 
     Owned by the background thread of `decisions`. Other threads may call `len`, `may_have` and `find`.
@@ -225,7 +222,7 @@ class LocalTable(Generic[R]):
     def _decode_if_intact(self, key: bytes, row: bytes) -> R | None:
         try:
             return self._decode(key, row)
-        except (ValueError, error):
+        except ValueError, error:
             return None
 
 

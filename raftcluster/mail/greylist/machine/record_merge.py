@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from struct import error
-from typing import Final, TypeVar
+from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
@@ -24,10 +24,9 @@ from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN, ActiveTombst
 
 ROWS_MAX: Final = 500
 """Maximum number of rows in one merge command."""
-R = TypeVar("R")
 
 
-def unpack_copies(rows: Value, what: str, decode: Callable[[bytes, bytes], R]) -> list[tuple[bytes, int, R]]:
+def unpack_copies[R](rows: Value, what: str, decode: Callable[[bytes, bytes], R]) -> list[tuple[bytes, int, R]]:
     """Decode the copies in a command. Raises `Rejected` if any of them is invalid.
 
     `what` is `record` or `client`. Client copies carry no `began`, so 0 is returned for it.
@@ -47,7 +46,7 @@ def unpack_copies(rows: Value, what: str, decode: Callable[[bytes, bytes], R]) -
                 raise Rejected(f"malformed {what}", subject=f"{what}s")
         try:
             found.append((key, began, decode(key, row)))
-        except (ValueError, error):
+        except ValueError, error:
             raise Rejected(f"the {what} {key.hex():.40} is none", subject=f"{what}s") from None
     return found
 

@@ -8,7 +8,7 @@ this after training ends. Decisions from a node's local table use the normal win
 
 from __future__ import annotations
 
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine.record import HEAD, RECORDS
@@ -21,15 +21,13 @@ TRAINING_WINDOW_MS: Final = 8 * DAY * 1000
 It is a week plus one day, so that weekly mail is learned.
 """
 
-T = TypeVar("T", bound=ReadTables)
-
 
 def training_window(current: SettingsRevision) -> int:
     """Return the length of the extended window, or 0 outside training."""
     return min(TRAINING_WINDOW_MS, current.waits.life) if current.settings.training else 0
 
 
-def with_training_window(tables: T, time: int, current: SettingsRevision) -> T:
+def with_training_window[T: ReadTables](tables: T, time: int, current: SettingsRevision) -> T:
     """Return the tables as expiry and `explain` see them at `time`. They differ only during training."""
     window = training_window(current)
     return cast(T, _TrainingTables(cast(Tables, tables), time, window)) if window else tables

@@ -66,7 +66,7 @@ class Correspondents(CorrespondentsInterface):
             raise Rejected("correspondents are turned off", subject="correspondents", remedy=remedy)
         try:
             rows = self._rows(mails, settings.privacy)
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             raise invalid("mails", mails, "give a list of (sender, recipient)") from None
         batches = (rows[at : at + BATCH_ROWS] for at in range(0, len(rows), BATCH_ROWS))
         return sum([(await steps.propose(self._host, NAME, ["merge", batch]))[0] for batch in batches])

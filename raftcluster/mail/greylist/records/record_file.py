@@ -444,7 +444,7 @@ def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> lis
 def _from_cell(name: str, cell: str) -> Any:
     try:
         return _FROM_CSV.get(name, str)(cell)
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         problem = f"has {cell!r:.40} in the column {name}, which an export never has; a spreadsheet may have changed it"
         raise ValueError(problem) from None
 

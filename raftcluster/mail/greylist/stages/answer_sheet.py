@@ -60,7 +60,7 @@ def check_client(client: str) -> None:
     """Raise `Rejected` unless `client` is an IP address. The cheap `packed_address` is tried first."""
     try:
         packed_address(client)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         network_of(client, 32, 128)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.mail.greylist.findings import Findings
@@ -12,8 +12,6 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.verdict import Verdict
-
-T = TypeVar("T")
 
 
 def _not_started(places: Sequence[int], answers: Sequence[Answer]) -> None:
@@ -111,6 +109,6 @@ class Deciding(Protocol):
         """Immediately return the degraded verdict for a mail that the node cannot decide in time."""
 
 
-def pick(items: Sequence[T], ats: Sequence[int]) -> Sequence[T]:
+def pick[T](items: Sequence[T], ats: Sequence[int]) -> Sequence[T]:
     """Return the items at these ascending indexes."""
     return items if len(ats) == len(items) else [items[at] for at in ats]

@@ -120,7 +120,7 @@ class SlicedList:
                     await self._steps.before_step()
         return self._verdicts
 
-    def _advance(self, wake: Callable[[], None]) -> Generator[float, None, None]:
+    def _advance(self, wake: Callable[[], None]) -> Generator[float]:
         """Work on one slice at a time. After each step, yield the maximum seconds to wait for a call of `wake`."""
         for offset, mails in slices(self._mails):
             self._steps.validate(mails, offset)

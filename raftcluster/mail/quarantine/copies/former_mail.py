@@ -214,7 +214,7 @@ def _envelope_text(record: bytes) -> bytes:
     try:
         values, *_ = codec.unpack(record)
         envelope = Envelope.of(values)
-    except (RaftclusterError, TypeError, ValueError):
+    except RaftclusterError, TypeError, ValueError:
         return b""
     recipients = [b"RCPT TO:<%s>\n" % each.address for each in envelope.recipients]
     return b"".join([b"MAIL FROM:<%s>\n" % envelope.sender, *recipients])

@@ -137,7 +137,7 @@ def read_beginning(open_message: OpenMessage | None, content: Content) -> bytes 
     try:
         with open_message(content.reference) as file:
             beginning = file.read(QUARANTINE_HEADER_BYTES)
-    except (OSError, RaftclusterError):
+    except OSError, RaftclusterError:
         return None
     if content.size > QUARANTINE_HEADER_BYTES:
         return beginning if len(beginning) == QUARANTINE_HEADER_BYTES else None

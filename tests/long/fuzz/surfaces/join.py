@@ -131,13 +131,13 @@ def _chain(source: Source) -> None:
     try:
         links = [ManifestLink.check(_as_received(values)) for values in _spoilt_links(source)]
         head = manifest_chain.verify(manifest_chain.first_of(links, TOKEN.root_hash), cluster_id="c1")
-    except (Rejected, FrameError):
+    except Rejected, FrameError:
         return
     assert head.pack() in (LINK_1.manifest, LINK_2.manifest), "nobody could have signed another one"
     try:
         manifest_chain.after(links, source.choice((LINK_1, LINK_2)))
         manifest_chain.check_root(source.choice(links))
-    except (Rejected, FrameError):
+    except Rejected, FrameError:
         return
 
 
@@ -285,5 +285,5 @@ def _as_received(value: Any) -> Any:
     """Return the value as a receiver would get it, limited to what msgpack can encode."""
     try:
         return unpack(pack(value))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return None

@@ -33,7 +33,7 @@ def run(data: bytes) -> None:
         image = _read(source)
         anchor = _anchor(source, image.entries)
         check_stores(image, anchor)
-    except (Damage, StorageFailed):
+    except Damage, StorageFailed:
         return
     entries, term = image.entries, image.term
     assert not entries or [index for _, index, _ in entries] == list(range(entries[0][1], entries[0][1] + len(entries)))
@@ -85,7 +85,7 @@ def _record(source: Source, state: LogState) -> Any:
         record = ["append", command(source), source.spoilt_number(index), source.spoilt_number(source.below(4))]
     try:
         state.apply(record)
-    except (Damage, TypeError):
+    except Damage, TypeError:
         return record if source.flag(8) else None
     return record
 
@@ -97,7 +97,7 @@ def _anchor(source: Source, entries: list[Entry]) -> Anchor | None:
     try:
         made = Anchor(entry[1], source.spoilt_number(entry[2]), entry[0], 0, ("a", "b"), source.below(9))
         return Anchor.decode(source.damaged(made.encode()) if source.flag(8) else made.encode())
-    except (FrameError, OverflowError):
+    except FrameError, OverflowError:
         return None
 
 
@@ -123,6 +123,6 @@ def command(source: Source) -> bytes:
         )
         try:
             made = operations.REGULAR + stamp + pack([pack(list(operation)), source.spoilt(b"x")])
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return operations.NO_OP
     return source.damaged(made) if source.flag(16) else made

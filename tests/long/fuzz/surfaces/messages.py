@@ -175,5 +175,5 @@ def _as_received(value: Any) -> Any:
     """Return the value as a receiver would get it, limited to what msgpack can encode."""
     try:
         return unpack(pack(value))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return {}

@@ -75,7 +75,7 @@ class _Sent:
         assert timeout <= 30.0
         try:
             return unpack(pack(next(self._values)))
-        except (StopIteration, OverflowError, ValueError):
+        except StopIteration, OverflowError, ValueError:
             raise Unavailable("the connection has ended") from None
 
     def close(self) -> None: ...
