@@ -264,7 +264,7 @@ def _declared_in(place: str, additions: set[str]) -> set[str]:
     packages = {each.name: type(each).__module__.split(".") for each in all_machines()}
     own = [each.split() for each in additions if place.partition(".")[0] in packages.get(each.split()[0], ())]
     names = {words[-1].replace("-", "_") for words in own}
-    return names | {"has_safe_defaults"} if "engine rule safe-defaults" in additions else names
+    return names | {"has_consistent_results"} if "engine rule consistent-results" in additions else names
 
 
 def _is_code(statement: ast.stmt) -> bool:

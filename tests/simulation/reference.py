@@ -135,6 +135,7 @@ class Reference:
         elif command[:1] == b"\x00":
             stamp = max(stamp, int.from_bytes(command[1:9], "big"))
             self._confinement.has_safe_defaults = self._is_enabled("raftcluster.safe-defaults")
+            self._confinement.has_consistent_results = self._is_enabled("raftcluster.consistent-results")
             with self._confinement:
                 change = self._apply_operations(index, unpack(command[9:]), stamp)
         self.entries.append(entry)

@@ -381,7 +381,7 @@ class BatchWorkload(Workload):
 
     def _enable(self) -> None:
         if not self.is_healed and self._checker.reference.view("cluster").get("facts", b"enabled") is None:
-            features = ["raftcluster.id-per-command", "raftcluster.safe-defaults"]
+            features = ["raftcluster.consistent-results", "raftcluster.id-per-command", "raftcluster.safe-defaults"]
             self._submit("cluster", [GENESIS, ["report", "id-1", "mta/1", features]])
             self._scheduler.after(0.5, self._enable)
 

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from raftcluster import Node
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS, SAFE_DEFAULTS
 from raftcluster.membership.state.features import Feature
 from tests.support.program import FEATURE_TABLES, FEATURES
 
@@ -27,6 +28,8 @@ def older_version(*lacking: str) -> Iterator[None]:
 
     A founder enables all that it supports, so a cluster can only have such a member if it was founded in this block.
     """
+    if SAFE_DEFAULTS in lacking:  # No release has the later rules without the earlier ones.
+        lacking += (CONSISTENT_RESULTS,)
     with pytest.MonkeyPatch.context() as patch:
         for table in FEATURE_TABLES:
             patch.setattr(

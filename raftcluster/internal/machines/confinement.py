@@ -7,7 +7,7 @@ Two rules hold on the thread that runs such code:
 * The code cannot hide a fault of this host. The tables report their faults to `note_fault`, so that the node learns of
   a fault even if the code catches the exception.
 
-The code can also ask `has_safe_defaults` which rules apply at its position in the log.
+The code can also ask `has_safe_defaults` and `has_consistent_results` which rules apply at its position in the log.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Confinement:
     Reusable, but not reentrant.
     """
 
-    __slots__ = ("_outer", "fault", "has_safe_defaults", "is_read")
+    __slots__ = ("_outer", "fault", "has_consistent_results", "has_safe_defaults", "is_read")
 
     def __init__(self, *, is_read: bool) -> None:
         self.is_read = is_read
@@ -41,6 +41,8 @@ class Confinement:
         """The first host fault in the block, whether or not it was caught."""
         self.has_safe_defaults = True
         """What the function `has_safe_defaults` returns in the block. The applier sets it between log entries."""
+        self.has_consistent_results = True
+        """Likewise for `has_consistent_results`."""
         self._outer: Confinement | None = None
 
     def __enter__(self) -> None:
@@ -88,6 +90,12 @@ def has_safe_defaults() -> bool:
     """
     confinement = _thread.confinement
     return confinement is None or confinement.has_safe_defaults
+
+
+def has_consistent_results() -> bool:
+    """Like `has_safe_defaults`, for `raftcluster.consistent-results`. Without it, the rules of release 2.0 apply."""
+    confinement = _thread.confinement
+    return confinement is None or confinement.has_consistent_results
 
 
 def note_fault(fault: StorageRefusal | MemoryError) -> None:
