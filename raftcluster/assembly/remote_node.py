@@ -404,14 +404,9 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
         refuse_timedelta("consistency", consistency)
         refuse_timedelta("deadline", deadline)
-        # A node of 1.0 knows only `local` and `with_mail`.
-        arguments: dict[str, Value] = {"local": consistency == "local", "with_mail": with_mail}
-        if consistency not in ("local", "linearizable"):
-            arguments["consistency"] = consistency
-        if deadline != limits.BACKUP_SECONDS:
-            arguments["deadline"] = deadline
         try:
-            return save_and_verify(path, self.stream("backup", **arguments), progress)
+            content = self.stream("backup", consistency=consistency, deadline=deadline, with_mail=with_mail)
+            return save_and_verify(path, content, progress)
         except OutcomeUnknown as error:
             raise Unavailable(
                 "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"

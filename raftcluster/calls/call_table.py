@@ -25,7 +25,6 @@ import inspect
 import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import cache, update_wrapper, wraps
-from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any, Concatenate, Final, TypedDict, Unpack, cast, get_args, get_type_hints
 
@@ -56,7 +55,7 @@ _MAX_CACHED_PATTERNS: Final = 64
 
 
 class CallFields(TypedDict, total=False):
-    """The options of a call declaration. All but the last five are fields of `SocketCall`."""
+    """The options of a call declaration. All but the last four are fields of `SocketCall`."""
 
     right: Right | None
     workers: bool
@@ -76,14 +75,9 @@ class CallFields(TypedDict, total=False):
     """Raises `Incomplete` in the client for the report of a bulk call. An error from the node could not carry it."""
     has_default: bool
     """Whether the call may return its `default` argument. That value stays in the client, so it may be any object."""
-    sends_consistency: bool
-    """Whether the client always names the `consistency`, and the node reads locally if a client does not.
-
-    Set this if the default was "local" in release 1.0, whose command line names none and must work without a quorum.
-    """
 
 
-_CLIENT_FIELDS: Final = ("prepare", "decode", "check", "has_default", "sends_consistency")
+_CLIENT_FIELDS: Final = ("prepare", "decode", "check", "has_default")
 _Binder = Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]
 
 
@@ -92,14 +86,6 @@ class ApiPart:
 
     def __init__(self, client: StreamClient) -> None:
         self._client = client
-
-    def _node_minor(self) -> int:
-        """Return the revision of the protocol that the node speaks."""
-        connection = self._client.connection()
-        try:
-            return int(connection.wait_about(self._client.patience(self._client.timeout))["minor"])
-        finally:
-            self._client.release(connection)
 
     def _prepares_slowly(self) -> bool:
         """Return True if a call's `prepare` may block, and so must not run in an event loop."""
@@ -136,9 +122,8 @@ class CallTable:
         check = fields.get("check")
         has_default = fields.get("has_default")
         by_name = _binder(api)
-        if fields.get("sends_consistency"):
-            run = _local_by_default(name)
-            by_name = _with_consistency(by_name, inspect.signature(api).parameters["consistency"].default)
+        if default := (inspect.unwrap(api).__kwdefaults__ or {}).get("consistency"):
+            by_name = _with_consistency(by_name, default)  # A node of 2.0 has another default for some calls.
         self._add(name, api, run, fields)
 
         def finish(value: Value) -> Any:
@@ -283,11 +268,6 @@ def _like[F: Callable[..., Any]](api: Run, method: F) -> F:
 
 def _client(owner: Any) -> StreamClient:
     return owner._client  # type: ignore[no-any-return]  # noqa: SLF001
-
-
-def _local_by_default(name: str) -> Run:
-    """Return a function that executes the call `name` on its owner, locally unless it is given a `consistency`."""
-    return lambda owner, /, consistency="local", **given: attrgetter(name)(owner)(consistency=consistency, **given)
 
 
 def _with_consistency(by_name: _Binder, default: Value) -> _Binder:

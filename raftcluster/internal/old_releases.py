@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from typing import Final
 
+OLDEST: Final = "2.0"
+"""The oldest release whose nodes, workers and command lines work with this one."""
 UPGRADE_REMEDY: Final = (
-    "upgrade all hosts to 1.0.0 first, or stop the nodes on all hosts and then upgrade them; "
-    'see "From a release before 1.0" in docs/cluster/backup.md'
+    f"upgrade all hosts to {OLDEST} first, or stop the nodes on all hosts and then upgrade them; "
+    f'see "From a release before {OLDEST}" in docs/cluster/backup.md'
 )
 
 
 def is_too_old(version: object) -> bool:
-    """Return True if `version` is below 1.0. Anything but a string counts too, because early releases state none."""
-    return not isinstance(version, str) or version.startswith("0.")
+    """Return True if `version` is below `OLDEST`. So is anything but a string, because early releases state none."""
+    return not isinstance(version, str) or version.startswith(("0.", "1."))
 
 
 def is_too_old_product(product: str) -> bool:
-    """Return True if `product` is the default of a release below 1.0. An application's own product says nothing."""
+    """Return True if `product` is the default of a release below `OLDEST`. An application's own says nothing."""
     name, _, version = product.partition("/")
     return name == "raftcluster" and is_too_old(version)

@@ -27,7 +27,7 @@ class RemoteLeases(Leases):
 
     # The groups may list the leases, but not read their table.
     list, alist = CALLS.call(  # pyright: ignore[reportAssignmentType]
-        "lease.list", Leases.list, right="read", sends_consistency=True
+        "lease.list", Leases.list, right="read"
     )
 
     def _on_fork(self, handle: Any) -> None:

@@ -52,12 +52,7 @@ _FOLLOW: Final = CALLS.add(
 class RemoteNotifications(ApiPart):
     """Remote proxy for `Node.notifications`."""
 
-    list, alist = CALLS.call(
-        "notifications.list",
-        Notifications.list,
-        right="read",
-        sends_consistency=True,
-    )
+    list, alist = CALLS.call("notifications.list", Notifications.list, right="read")
     publish, apublish = CALLS.call("notifications.publish", Notifications.publish, right="change")
     acknowledge, aacknowledge = CALLS.call("notifications.acknowledge", Notifications.acknowledge, right="change")
     last, alast = CALLS.call("notifications.last", Notifications.last, right="read")

@@ -60,7 +60,7 @@ def _backup(
     consistency: Consistency = "linearizable",
     deadline: float = limits.BACKUP_SECONDS,
 ) -> Items:
-    wanted = "local" if local else consistency
+    wanted = "local" if local else consistency  # Clients of 2.0 send `local`.
     return Items(internals(node).backup_content(consistency=wanted, deadline=deadline, with_mail=with_mail))
 
 

@@ -8,9 +8,8 @@ import threading
 import pytest
 
 import raftcluster
-from raftcluster.calls.protocol import OLDEST_MINOR
 from raftcluster.cli import output
-from raftcluster.config import history, remote
+from raftcluster.config import history
 from raftcluster.config.limits import CONFIG_VALUE_BYTES
 from raftcluster.internal import limits
 from raftcluster.internal.private import internals
@@ -39,14 +38,9 @@ def command(tmp_path, config):
     return printed
 
 
-@pytest.mark.parametrize("is_node_of_1_0", [False, True])
-def test_listings_match_a_model_of_random_changes(config, command, monkeypatch, is_node_of_1_0):
+def test_listings_match_a_model_of_random_changes(config, command, monkeypatch):
     monkeypatch.setattr(history, "KEYS", 2)
     monkeypatch.setattr(history, "RECENT_CHANGES", 4)
-    if is_node_of_1_0:
-        monkeypatch.setattr(remote.ConfigPages, "_node_minor", lambda self: OLDEST_MINOR)
-        for name in ("_keys", "_log", "_at", "_diff"):
-            monkeypatch.delattr(remote.ConfigPages, name)
     chance = random.Random(os.environ.get("SEED", "1"))
     values = {}
     states = {config.revision(): {}}

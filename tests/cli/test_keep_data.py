@@ -10,10 +10,13 @@ import pytest
 
 from raftcluster.errors import RaftclusterError, Removed, TryAgain
 from raftcluster.internal import failpoints
+from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
+from raftcluster.testing import Cluster
 from tests.lifecycle.crash_points import STEPS
 from tests.support.commands import run
+from tests.support.features import older_version
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Downgradable, ServedCluster, started
+from tests.support.served import SECONDS, ServedCluster, started
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -102,13 +105,10 @@ def test_member_that_crashes_during_the_dismantling_finishes_at_its_next_start(t
             wait_until_alone(node)
 
 
-def test_data_cannot_be_kept_while_a_member_lacks_the_feature(tmp_path):
-    class WithOldFeatures(Downgradable):
-        release = "1.0.0"
-
-    with ServedCluster(tmp_path, 1, WithOldFeatures) as cluster:
-        (node,) = cluster.nodes
-        eventually(cluster.settled, SECONDS)
-        with pytest.raises(TryAgain, match=r"needs release 2\.0 on every member; waiting for: mx1"):
-            node.client.destroy("test", keep_data=True)
-        assert node.client.teardown.progress() == {"event_id": None}
+def test_data_cannot_be_kept_while_a_member_lacks_the_feature():
+    with older_version(SAFE_DEFAULTS):
+        cluster = Cluster(1)
+    with cluster:
+        with pytest.raises(TryAgain, match=r"needs release 2\.0 on every member; waiting for: mx0"):
+            cluster[0].destroy(cluster[0].members.facts().name, keep_data=True)
+        cluster[0].config.set("still/running", True)

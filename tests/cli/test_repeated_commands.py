@@ -253,13 +253,10 @@ def test_errors_say_whether_a_change_was_rejected_or_is_in_progress(form_cluster
     output(cluster.path(2), "members remove mx1", raftcluster.NotRunning.exit_code)
 
 
-@pytest.mark.parametrize(("kind", "base"), [(InProgress, Unavailable), (TryAgain, Rejected)])
-def test_error_keeps_its_class_also_in_the_form_that_a_node_of_1_0_sends(
-    kind: type[errors.RaftclusterError], base: type
-) -> None:
+@pytest.mark.parametrize("kind", [InProgress, TryAgain])
+def test_error_keeps_its_class_on_the_socket(kind: type[errors.RaftclusterError]) -> None:
     described = protocol.describe(kind("text"))
     assert type(protocol.revive(described)) is kind
-    assert type(protocol.revive(described | {"class": base.__name__, "subclass": kind.__name__})) is kind
 
 
 @pytest.mark.parametrize("command", ["join", "rejoin"])

@@ -219,11 +219,10 @@ def test_marked_operation_unpacks_like_any_other() -> None:
 
 @pytest.mark.parametrize("first_index", [None, 0, ord("c")])
 @pytest.mark.parametrize("kind", [bytes, ChosenId])
-@pytest.mark.parametrize("minor", [protocol.OLDEST_MINOR, protocol.MINOR])
-def test_worker_marks_a_chosen_id_only_for_a_node_that_knows_the_mark(minor, kind, first_index) -> None:
-    ident, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index, minor))
+def test_chosen_id_reaches_the_node_as_such(kind, first_index) -> None:
+    ident, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index))
     assert (ident, index) == (b"c" * 16, first_index)
-    assert type(ident) is (kind if minor == protocol.MINOR else bytes)
+    assert type(ident) is kind
 
 
 @pytest.mark.parametrize(

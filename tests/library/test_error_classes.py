@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from raftcluster.calls import protocol
-from raftcluster.errors import NotRunning, RaftclusterError, Refusal, Rejected, StorageRefusal, TryAgain, Unavailable
+from raftcluster.errors import NotRunning, RaftclusterError, Refusal, Rejected, StorageRefusal, TryAgain
 from raftcluster.internal.error_classes import passing
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.testing import Cluster
@@ -88,21 +88,6 @@ def test_outage_is_no_rejection(cluster: Cluster) -> None:
         return isinstance(error, NotRunning)
 
     eventually(is_reported_as_down, PATIENT, "the worker knows that its node is down")
-
-
-@pytest.mark.parametrize(
-    "sent",
-    [
-        {"class": "Rejected", "code": "not-enabled"},
-        {"class": "Rejected", "code": "try-again"},
-        {"class": "Rejected", "subclass": "TryAgain", "code": "no-quorum"},
-        {"class": "NotRunning", "code": "not-running"},
-    ],
-)
-def test_passing_state_from_a_node_of_1_0_is_unavailable(sent: dict[str, str]) -> None:
-    error = protocol.revive({**sent, "message": "text"})
-    assert isinstance(error, Unavailable)
-    assert error.code == sent["code"]
 
 
 @pytest.mark.parametrize(("error", "exit_code"), [(passing(Rejected("interrupted")), 4), (TryAgain("busy"), 5)])

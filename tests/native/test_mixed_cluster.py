@@ -1,4 +1,4 @@
-"""Processes with the extension, without it, and of release 1.0 in one cluster."""
+"""Processes with the extension, without it, and of the newest release in one cluster."""
 
 import sys
 from collections import Counter
@@ -11,7 +11,7 @@ import pytest
 
 from raftcluster import native
 from tests.mail.weeks.compared.senders import draw_senders
-from tests.released.releases import install
+from tests.released.releases import NEWEST, install
 from tests.support.helpers import SEED, eventually
 from tests.support.policy_client import PolicyClient
 from tests.support.served import SECONDS, Downgradable, Served, ServedCluster
@@ -70,14 +70,12 @@ def test_replicas_with_and_without_the_c_extension_stay_consistent(in_c, tmp_pat
 
 @pytest.mark.nightly
 @pytest.mark.usefixtures("real_nodes")
-def test_cluster_with_release_1_0_is_consistent_after_a_week_of_mail(tmp_path, monkeypatch):
+def test_cluster_with_the_newest_release_is_consistent_after_a_week_of_mail(tmp_path, monkeypatch):
     monkeypatch.setenv("RAFTCLUSTER_NAMESERVERS", "none")
     clock, chance = tmp_path / "skipped", Random(SEED)
     clock.write_bytes(bytes(8))
 
     class Mixed(Downgradable):
-        release = "1.0.0"
-
         def command(self):
             _, *flags, code = super().command()[:4]
             extension = f"{native.VARIABLE}={'on' if self.name == 'mx1' else 'off'}"
@@ -94,7 +92,7 @@ def test_cluster_with_release_1_0_is_consistent_after_a_week_of_mail(tmp_path, m
         released = cluster.grow()
         eventually(cluster.settled, SECONDS, "one generation")
         released.stop()
-        released.code = install("1.0.0", tmp_path / "release")
+        released.code = install(NEWEST, tmp_path / "release")
         released.start()
         first = cluster.nodes[0].client
         first.greylist.configure({"window": 8 * HOUR, "life": 72 * HOUR, "auto_allow": 0})

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 from click.testing import CliRunner
 
-from raftcluster import Client, Envelope, Incomplete, Node, Rejected, Unavailable, UnknownMessage
+from raftcluster import Envelope, Incomplete, Node, Rejected, Unavailable, UnknownMessage
 from raftcluster.cli.main import main
 from raftcluster.internal.machines import absence
 from raftcluster.server.control_server import ControlServer
@@ -101,12 +101,6 @@ def test_listings_and_queries_need_a_quorum_by_default(site: Site) -> None:
     with ThreadPoolExecutor(len(calls)) as pool:  # Each waits until its deadline.
         errors = [future.exception() for future in [pool.submit(*call) for call in calls]]
     assert all(isinstance(each, Unavailable) for each in errors), errors
-
-
-@pytest.mark.parametrize("call", ["lease.list", "notifications.list", "quarantine.list", "quarantine.search"])
-def test_listing_of_a_client_that_names_no_consistency_needs_no_quorum(site: Site, call: str) -> None:
-    """The command line of release 1.0 is such a client."""
-    assert Client(site.cluster.path(2)).call(call) is not None
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ def test_each_call_of_an_outdated_client_is_refused(node, tmp_path, caplog, kind
                 assert type(error) is MissingPrivilege
                 assert "upgrade raftcluster for this client" in error.remedy
     assert node.config.keys() == []
-    assert caplog.text.count("runs a release before 1.0") == 1
+    assert caplog.text.count("runs a release before 2.0") == 1
 
 
 @pytest.mark.slow
@@ -74,7 +74,7 @@ def test_client_refuses_an_outdated_node(node, tmp_path, monkeypatch):
             lambda: asyncio.run(client.config.aset("a", 1)),
             lambda: list(client.logs()),
         ):
-            with pytest.raises(Unavailable, match=r"before 1\.0.*to 1\.0\.0 first, or stop .*restart the node"):
+            with pytest.raises(Unavailable, match=r"before 2\.0.*to 2\.0 first, or stop .*restart the node"):
                 call()
         # The node is running, so `destroy --this-host` must neither wait for it to exit nor go on without it.
         with pytest.raises(Unavailable, match=r"before 1\.0.*run this command again"):

@@ -36,20 +36,20 @@ def test_identical_hello_messages_are_compatible() -> None:
 
 @pytest.mark.parametrize("version", [None, "0.7.0", "0.9.1", 1, "1.0.0", "2.0.0", "10.0.0"])
 @pytest.mark.parametrize("product", ["gateway/0.3", "gateway/4.2"])
-def test_link_is_refused_exactly_if_the_peer_is_older_than_1_0(version: object, product: str) -> None:
+def test_link_is_refused_exactly_if_the_peer_is_older_than_2_0(version: object, product: str) -> None:
     theirs = {name: value for name, value in (OURS | {"version": version, "product": product}).items() if value}
     ordinary, accepting_reverse = (OURS, theirs), (OURS, theirs | handshake.REVERSE)
     dialing_reverse = [(OURS | handshake.REVERSE, theirs | {"kind": kind}) for kind in (RAFT, JOIN)]
     for ours, other in (ordinary, accepting_reverse, *dialing_reverse):
-        if version in ("1.0.0", "2.0.0", "10.0.0"):
+        if version in ("2.0.0", "10.0.0"):
             assert handshake.check_hello(ours, other, KINDS) == other
         else:
-            with pytest.raises(Refused, match=r"upgrade all hosts to 1\.0\.0 first, or stop the nodes on all hosts"):
+            with pytest.raises(Refused, match=r"upgrade all hosts to 2\.0 first, or stop the nodes on all hosts"):
                 handshake.check_hello(ours, other, KINDS)
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != RAFT])
-def test_stream_needs_no_version_because_joiners_and_tools_of_1_0_state_none(kind: str) -> None:
+def test_stream_needs_no_version(kind: str) -> None:
     theirs = handshake.hello("mail", kind, ABOUT)
     del theirs["version"]
     assert handshake.check_hello(OURS, theirs, KINDS) == theirs

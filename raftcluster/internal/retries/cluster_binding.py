@@ -25,7 +25,7 @@ class ClusterBinding:
 
     def __init__(self) -> None:
         self.cluster_id: str | None = None
-        """None until a call has been sent to a node that names its cluster. A node of 1.0 does not."""
+        """None until a call has been sent."""
 
     @contextmanager
     def active(self) -> Iterator[None]:

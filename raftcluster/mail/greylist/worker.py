@@ -302,7 +302,6 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         action = self._on_unavailable or cast("Action", action)
         effect = "passes without greylisting" if action == PASS else "is deferred"
         _warnings.warning(f"mail {effect}, because {cause}", kind=kind)
-        text = about.get("text", text)  # In `without`, a node of 1.0 sends it as a format string.
         return [
             _AUTHENTICATED if mail.authenticated else undecided(action, reason, delay, text, mail.recipient)
             for mail in mails

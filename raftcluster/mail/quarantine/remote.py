@@ -20,7 +20,6 @@ from raftcluster.mail.quarantine.api import Quarantine, stores_no_messages
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.limits import QUARANTINE_HOLD_SECONDS
 from raftcluster.mail.quarantine.machine import KINDS
-from raftcluster.mail.quarantine.release import malware_error
 from raftcluster.mail.quarantine.results import check_discarded, check_released
 from raftcluster.mail.quarantine.search.matching import to_terms
 from raftcluster.mail.quarantine.search.search import SearchPage
@@ -32,10 +31,6 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.uploads import Uploads
 
 CALLS: Final = CallTable(KINDS)
-_MALWARE_MINOR: Final = 9
-"""The lowest revision of the protocol at which the node checks a release for malware."""
-_FORWARD_MINOR: Final = 9
-"""The lowest revision of the protocol at which the node can search oldest first."""
 _BLOCK_BYTES: Final = 64 * KIB
 """Block size for sending an exported message, which may be larger than a frame."""
 
@@ -140,20 +135,10 @@ class RemoteQuarantine(ApiPart):
     def _to_capture(self, arguments: dict[str, Any]) -> dict[str, Value]:
         """Prepare the arguments of `capture`. The id is chosen here, so that a retry stores the envelope only once."""
         arguments = {**arguments, "envelope": arguments["envelope"].values()}
-        if arguments.get("lifetime") is None:
-            arguments.pop("lifetime", None)  # A node of 1.0 refuses None.
         preparation = Preparation(self._client, arguments.get("deadline"))
         if arguments.get("id") is None:
             arguments["id"] = preparation.read("quarantine.new_id")
         return preparation.with_time_left(arguments)
-
-    def _to_release(self, arguments: dict[str, Any]) -> dict[str, Value]:
-        """Prepare the arguments of a release. A node of 1.0 refuses `malware` and makes no check, so we make it."""
-        if self._node_minor() >= _MALWARE_MINOR:
-            return arguments
-        if not arguments.get("malware") and self.is_malware(arguments["id"]):
-            raise malware_error(arguments["id"])
-        return {name: value for name, value in arguments.items() if name != "malware"}
 
     @declared_by(Quarantine.hold)
     def hold(self, arguments: dict[str, Any]) -> str:
@@ -161,8 +146,8 @@ class RemoteQuarantine(ApiPart):
 
     ahold = twin(hold)
 
-    list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change", sends_consistency=True)
-    search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change", sends_consistency=True)
+    list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change")
+    search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change")
     describe, adescribe = CALLS.call("quarantine.describe", Quarantine.describe, right="change")
     is_malware, ais_malware = CALLS.call("quarantine.is_malware", Quarantine.is_malware, right="change")
     show, ashow = CALLS.call("quarantine.show", Quarantine.show, right="change")
@@ -171,14 +156,12 @@ class RemoteQuarantine(ApiPart):
     release, arelease = CALLS.call(
         "quarantine.release",
         Quarantine.release,
-        prepare=_to_release,
         repeatable=False,
         right="change",
     )
     release_alone, arelease_alone = CALLS.call(
         "quarantine.release_alone",
         Quarantine.release_alone,
-        prepare=_to_release,
         repeatable=False,
         workers=False,
     )
@@ -217,16 +200,6 @@ class RemoteQuarantine(ApiPart):
         0
     ]
 
-    def _search_oldest_first(self, cursor: str, **terms: Any) -> SearchPage:
-        """Return a page of a search, oldest first. A node of 1.0 cannot, so all its results become one page."""
-        if cursor or self._node_minor() >= _FORWARD_MINOR:
-            return self._forward(cursor, **terms)
-        pages = [self.search(consistency="local", **terms)]
-        while pages[-1].next:
-            pages.append(self.search(pages[-1].next, consistency="local", **terms))
-        messages = [message for page in pages for message in page.messages]
-        return SearchPage(messages[::-1], "", 1.0, sum(page.unread for page in pages))
-
     @property
     def _internals(self) -> RemoteQuarantineInternals:
-        return RemoteQuarantineInternals(self._copies, self._search_oldest_first)
+        return RemoteQuarantineInternals(self._copies, self._forward)

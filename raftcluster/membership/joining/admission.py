@@ -26,7 +26,7 @@ from raftcluster.internal.arguments import host_of, to_address
 from raftcluster.internal.error_classes import REFUSALS, try_again
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
-from raftcluster.internal.old_releases import is_too_old_product
+from raftcluster.internal.old_releases import OLDEST, is_too_old_product
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.api import (
     DEFAULT_TOKEN_LIFETIME,
@@ -588,7 +588,7 @@ def check_release(name: str, product: str) -> None:
     if is_too_old_product(product):
         raise rejected(
             "incompatible",
-            f"{name} cannot join: it runs {product}, which is older than 1.0",
+            f"{name} cannot join: it runs {product}, which is older than {OLDEST}",
             subject=name,
             remedy="install the version that the members run",
         )

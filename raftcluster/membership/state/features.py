@@ -58,7 +58,7 @@ BASELINE: Final = frozenset(
         "raftcluster.rename-product",
     ]
 )
-"""The features of 1.0.0, the oldest release that can link with this one. A later feature must not be added here."""
+"""The features that every node has with which a member of 2.0 can link. A later one must not be added here."""
 ASSUMED: Final = "assumed_features"
 """Key in node.json that is set if a backup was restored without `features`. It lists the application's own features.
 

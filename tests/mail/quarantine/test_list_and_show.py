@@ -11,9 +11,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Service
-from raftcluster.calls.protocol import OLDEST_MINOR
 from raftcluster.cli import output
-from raftcluster.mail.quarantine import remote
 from raftcluster.mail.quarantine.search import reading, search
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from tests.mail.quarantine.single_host import Host, send
@@ -100,14 +98,8 @@ def _hold_in_pages(host: Host, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_node_of_1_0", [False, True])
-def test_listing_in_pages_is_the_search_in_reverse(
-    host: Host, monkeypatch: pytest.MonkeyPatch, is_node_of_1_0: bool
-) -> None:
+def test_listing_in_pages_is_the_search_in_reverse(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     ids = _hold_in_pages(host, monkeypatch)
-    if is_node_of_1_0:
-        monkeypatch.setattr(remote.RemoteQuarantine, "_node_minor", lambda self: OLDEST_MINOR)
-        monkeypatch.delattr(remote.RemoteQuarantine, "_forward")
     assert host.listed() == ids
     assert [line.split()[0] for line in run(host.path, "quarantine", "list").stdout.splitlines()] == ["id", *ids]
     for options, count in (("--subject odd", 3), ("--subject none", 0), ("--since 1h", 7), ("--before 1h", 0)):
