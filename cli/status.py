@@ -120,6 +120,12 @@ def _notable(values: Mapping[str, Any] | None, without: Collection[str] = ()) ->
     return {name: each for name, each in (values or {}).items() if (each or each is False) and name not in without}
 
 
+def _may_stop_text(status: NodeStatus) -> str | None:
+    if "may_stop" not in status or len(status["members"]) < 2:
+        return None
+    return "yes" if status["may_stop"] else "no: the other members would have no quorum"
+
+
 def _show_status(status: NodeStatus) -> None:
     """Print the status, with names instead of ids and without the details that only a bug report needs."""
     if step := status.get("next_step"):
@@ -146,6 +152,7 @@ def _show_status(status: NodeStatus) -> None:
         del mail_log["enabled"]
     optional = {
         "warnings": "; ".join(status.get("warnings", ())),
+        "may stop": _may_stop_text(status),
         "failure": status["failure"],
         "copy": "; ".join(map(_copy_text, status.get("copies", ()))),
         "two hosts": status.get("two_hosts"),

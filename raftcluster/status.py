@@ -354,6 +354,11 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     """False if the cluster was created without mail."""
     two_hosts: str
     """In a cluster of two voters, a note on what one host can still do if the other fails. Otherwise empty."""
+    may_stop: NotRequired[bool]
+    """True if the cluster keeps its quorum when this node stops now. Check it before each step of a rolling restart.
+
+    One of two voters may stop only if it then gives up its vote, as `serve` and a `Service` do by default.
+    """
     arbiters: list[str]
     """Names of the arbiters among this node and its linked peers."""
     preferred: NotRequired[list[str]]

@@ -32,6 +32,8 @@ class OwnVote:
     def __init__(self, runtime: Runtime, replica: Replica, dispatcher: Dispatcher) -> None:
         """Hook into the messages of `dispatcher`. The tick thread must not have started yet."""
         self._runtime = runtime
+        self.is_given_up_at_stop = False
+        """Set by a service that calls `give_up` before it closes the node."""
         self._stop = PlannedStop(replica)
         dispatcher.register(StopNotice, self._stop.on_message)
         dispatcher.on_link_down = self._stop.on_link_down

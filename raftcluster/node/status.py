@@ -14,11 +14,13 @@ from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.reporting.two_hosts import two_hosts_note
 from raftcluster.membership.state.records import Member
+from raftcluster.node.alarms.fitness import may_stop
 from raftcluster.node.alarms.monitor import AlarmMonitor
 from raftcluster.node.arbiter import arbiters
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.leader_view import match_indexes
 from raftcluster.node.membership import NodeMembership
+from raftcluster.node.own_vote import OwnVote
 from raftcluster.node.replication import Replication
 from raftcluster.status import MemberRow, NodeStatus, ReplicaStatus, Role
 from raftcluster.transport.handshake import VERSION_FIELD
@@ -39,6 +41,7 @@ class StatusReader:
         membership: NodeMembership,
         monitor: AlarmMonitor,
         extensions: Extensions,
+        own_vote: OwnVote,
     ) -> None:
         self._facts = facts
         self._replication = replication
@@ -47,6 +50,7 @@ class StatusReader:
         self._membership = membership
         self._monitor = monitor
         self._extensions = extensions
+        self._own_vote = own_vote
         self._runtime = replication.runtime
         self._mesh = replication.mesh
 
@@ -99,6 +103,7 @@ class StatusReader:
             "members": rows,
             "next_step": None,
         }
+        status["may_stop"] = may_stop(status, gives_up_vote=self._own_vote.is_given_up_at_stop)
         status["next_step"] = self._monitor.next_step(status)
         added = {key: value for key, value in self._extensions.status().items() if key not in status}
         return cast(NodeStatus, {**status, **added})

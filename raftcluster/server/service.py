@@ -130,6 +130,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
             vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
             self.node = self._open_node()
             starting.callback(self.node.close)
+            internals(self.node).own_vote.is_given_up_at_stop = self._gives_up_vote
             with internals(self.node).supervision.adopting():
                 if self._is_dedicated:
                     trimmer = malloc.Trimmer()

@@ -37,6 +37,21 @@ def unfit_reason(status: NodeStatus) -> str:
     return _missing_evidence(status) or alarmed_reason(status)
 
 
+def may_stop(status: NodeStatus, *, gives_up_vote: bool) -> bool:
+    """Return whether the other voters would form a quorum without this node, as far as it knows."""
+    voters = status["voters"]
+    if status["id"] not in voters:
+        return bool(status["members"])  # Without the tables, the node does not know the voters yet.
+    unready = {row["subject"] for row in status["cluster_alarms"] if kind_of(row["code"]).unready}
+    others = sum(
+        row["linked"] and row["name"] not in unready and (row["trails_by"] or 0) <= READY_ENTRIES
+        for row in status["members"]
+        if row["id"] in voters and row["id"] != status["id"]
+    )
+    needed = 1 if gives_up_vote and len(voters) == 2 else len(voters) // 2 + 1
+    return has_leader(status) and others >= needed
+
+
 def alarmed_reason(status: NodeStatus) -> str:
     """Return the reason if an alarm marks the node as unfit, or an empty string otherwise."""
     codes = {row["code"] for row in status["cluster_alarms"] if row["subject"] in ("", status["name"])}
