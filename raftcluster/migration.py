@@ -33,6 +33,9 @@ class Migration:
     `old` runs until all members have been started with this migration. From then on `new` runs, on the rows that `old`
     left behind.
 
+    Several migrations of one state machine form a chain, in which the `new` of each is the `old` of the next. Such a
+    program upgrades a cluster that runs any of these versions, straight to the latest one that all members have.
+
     While a replicated class is migrated, a call raises `TryAgain` with the code `not-enabled` if the running version
     would lose or change a part of it:
 

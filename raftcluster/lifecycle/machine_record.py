@@ -53,7 +53,9 @@ class MachineRecord:
 def check(
     directory: DataDirectory, machines: MachineSet, load_log: Callable[[], LogImage], store: LmdbTableStore
 ) -> MachineRecord:
-    """Check that `machines` can open the directory, and return the record to pass to `write`. This changes nothing.
+    """Check that `machines` can open the directory, and return the record to pass to `write`.
+
+    `machines` then resumes from the schemas that the directory has reached. The directory is not changed.
 
     Raises:
         DataVersion: A state machine with which the directory was used is missing or has an older schema version,
@@ -62,6 +64,7 @@ def check(
     """
     enabled = checkpoint_features(store)
     record = read(directory)
+    machines.resume_from({} if record is None else record.schemas)
     running = machines.schemas(enabled)
     migrating = {each.name for each in machines.migrations if each.feature not in enabled}
     if record is not None and record.schemas == running and migrating <= set(record.migrating):
@@ -76,6 +79,8 @@ def check(
         record = _inferred(store, tail)
     elif record.former is not None and record.position == position:
         record = record.former
+    machines.resume_from(record.schemas)
+    running = machines.schemas(enabled)
     held = schemas_after(record.schemas, enabled)
     unfinished = [name for name in record.migrating if held.get(name) == record.schemas.get(name)]
     for name in unfinished:

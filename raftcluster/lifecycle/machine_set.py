@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any
+from itertools import pairwise
+from typing import Any, cast
 
 from raftcluster.codec import Value, unpack
 from raftcluster.config.machine import ConfigMachine
@@ -33,7 +34,7 @@ from raftcluster.migration import Migration, is_migration, schemas_after, target
 from raftcluster.notifications.machine import NotificationsMachine
 from raftcluster.storage.ports import check_table
 from raftcluster.storage.tables import LmdbTableStore
-from raftcluster.transport.handshake import NAME_THE_APP
+from raftcluster.transport.handshake import NAME_THE_APP, UPCOMING
 
 
 class MachineSet:
@@ -58,10 +59,12 @@ class MachineSet:
         core = [ClusterMachine(), ConfigMachine(), LeaseMachine(), NotificationsMachine()]
         built_in: list[Any] = [*core, *(each for each in of_extensions if isinstance(each, GatedMachine))]
         embedders = [*(each for each in of_extensions if not isinstance(each, GatedMachine)), *_checked(embedders)]
-        self._given: list[StateMachine | Migration] = [*built_in, *embedders]
+        self._chains = _chains([*built_in, *embedders])
+        # The schemas that the data had reached when it was opened. See `resume_from`.
+        self._held: Mapping[str, int] = {}
         self.gated_features = sorted({feature for each in built_in for feature in each.features.additions})
         """The features that the core and the extensions support."""
-        self.embedded = [each.name for each in embedders]
+        self.embedded = list(dict.fromkeys(each.name for each in embedders))
         """The names of the state machines that `watch` monitors.
 
         These are the application's machines, and any machine of an extension that is not a `GatedMachine`.
@@ -69,35 +72,43 @@ class MachineSet:
         self.perishables = [each for each in extensions if isinstance(each, Perishable)]
         """The extensions whose data expires. They limit how far one host's clock may move cluster time ahead."""
         self.watch = MachineWatch()
-        self.migrations = [each for each in embedders if isinstance(each, Migration)]
+        self.migrations = [each for chain in self._chains.values() for each in chain if isinstance(each, Migration)]
+        """All migrations. Those of one machine are in the order of their schemas."""
         self._migration_features = [each.feature for each in self.migrations]
-        self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
-        """The latest version of each machine. It can also read the rows that the earlier version wrote."""
+        self.latest = [last.latest if isinstance(last, Migration) else last for *_, last in self._chains.values()]
+        """The latest version of each machine. It can also read the rows that the earlier versions wrote."""
         self.versions = [*self.latest, *(each.old for each in self.migrations if each.old is not None)]
         """All versions of the machines: those in `latest`, and the ones that they migrate from."""
-        names = [Ring.MACHINE, *(each.name for each in self.latest)]
-        for machine in self.latest:
-            if names.count(machine.name) > 1:
-                raise Rejected(
-                    f"two state machines are called {machine.name!a}",
-                    subject=machine.name,
-                    remedy="rename yours; give two versions of one as Migration(old=..., new=...)",
-                )
+        for machine in self.versions:
             for table in machine.tables:
                 check_table(f"{machine.name}.{table}")
             for method in ("apply", "tick"):
                 check_not_async(f"{machine.name}.{method}", getattr(machine, method, None))
 
+    def resume_from(self, held: Mapping[str, int]) -> None:
+        """Skip the migrations that lead up to the schemas in `held`. Call this before the machines are in use.
+
+        A cluster that was founded with a later version has no feature that would show these migrations as done.
+        """
+        self._held = held
+
     def running(self, enabled: Collection[str] = ()) -> list[StateMachine]:
         """Return the machines that apply entries, in the order of their ticks."""
-        chosen = (
-            (each.new if each.feature in enabled else each.old) if isinstance(each, Migration) else each
-            for each in self._given
-        )
+        chosen = (self._version(chain, enabled) for chain in self._chains.values())
         machines = [each for each in chosen if each is not None]
         return [
             WatchedMachine(self._wrap(each), self.watch) if each.name in self.embedded else each for each in machines
         ]
+
+    def _version(self, chain: Sequence[Any], enabled: Collection[str]) -> StateMachine | None:
+        """Return the version of one machine that applies entries, or None before it is added and after its removal."""
+        if not isinstance(chain[0], Migration):
+            return cast(StateMachine, chain[0])
+        migrations: Sequence[Migration] = chain
+        for each in reversed(migrations):
+            if each.feature in enabled or (each.new is not None and each.new.schema == self._held.get(each.name)):
+                return each.new
+        return migrations[0].old
 
     def schemas(self, enabled: Collection[str] = ()) -> dict[str, int]:
         """Return the schema of each running machine, by the machine's name."""
@@ -123,9 +134,15 @@ class MachineSet:
         `transport.handshake.differing_machines` compares these fields between two nodes.
         """
         running = self.schemas(enabled)
+        upcoming = [
+            (each.name, None if each.new is None else each.new.schema)
+            for each in self.migrations
+            if each.feature not in enabled and (each.new is None or each.new.schema > running.get(each.name, 0))
+        ]
         return {
             "schema": running,
-            "migrating": targets(each for each in self._migration_features if each not in enabled),
+            "migrating": dict(reversed(upcoming)),
+            UPCOMING: [list(each) for each in upcoming],
             "migrated": [name for name, target in targets(enabled).items() if running.get(name) == target],
         }
 
@@ -219,6 +236,30 @@ def checkpoint_features(store: LmdbTableStore) -> list[str]:
     """Return the features that are enabled in the last checkpoint."""
     row = store.get(f"cluster.{FACTS}", b"enabled")
     return [] if row is None else list(unpack(row))
+
+
+def _chains(given: Iterable[StateMachine | Migration]) -> dict[str, list[StateMachine | Migration]]:
+    """Return, by name, either a state machine or its migrations in order. Raises `Rejected` for anything else."""
+    chains: dict[str, list[Any]] = {}
+    for each in given:
+        chains.setdefault(each.name, []).append(each)
+    for name, chain in chains.items():
+        if name == Ring.MACHINE or (len(chain) > 1 and not all(isinstance(each, Migration) for each in chain)):
+            raise Rejected(
+                f"two state machines are called {name!a}",
+                subject=name,
+                remedy="rename yours; give two versions of one as Migration(old=..., new=...)",
+            )
+        if len(chain) > 1:
+            chain.sort(key=lambda each: -1 if each.old is None else each.old.schema)
+        for earlier, later in pairwise(chain):
+            if earlier.new is None or later.old is None or earlier.new.schema != later.old.schema:
+                raise Rejected(
+                    f"the migrations of {name!a} do not form a chain",
+                    subject=name,
+                    remedy="give each migration the `new` of the one before it as its `old`",
+                )
+    return chains
 
 
 def _checked(machines: object) -> list[Any]:

@@ -172,6 +172,7 @@ def _check_program(
         raise DataVersion(missing, subject=str(directory.path), remedy="use the version that ran here")
     held = schemas_after(machine_record.checkpoint_schemas(directory, store), enabled)
     if is_embedder:
+        machines.resume_from(held)
         machines.check(held, enabled, str(directory.path))
         return []
     builtin = machines.schemas()

@@ -8,7 +8,7 @@ This module is pure: it uses no clock and does no input or output.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
@@ -45,22 +45,29 @@ def check_lossless(old: Definition, new: Definition) -> None:
             raise error
 
 
-def check_first_start(versions: Mapping[int, Definition], node: str, tables: ReadTables) -> None:
-    """Check the latest version of a class against the earlier ones, unless it has already run on this data.
+def check_first_start(versions: Mapping[int, Definition], node: str, tables: ReadTables, running: int = 0) -> None:
+    """Check each version of a class against the earlier ones, unless it has already run on this data.
 
     The check therefore does not affect a cluster that has already migrated. Nor does it affect a host that joins the
     cluster without any data. A table can be added within a version, so its name is checked when it first appears.
 
     Args:
-        versions: The application's definitions of one object, by version. A migration has two.
+        versions: The application's definitions of one object, by version. Each migration adds one.
         node: The id of this node.
         tables: The object's stored tables.
+        running: The version that runs now. Earlier ones are not checked.
 
     Raises:
-        Rejected: The latest version cannot read the stored data, would drop data without declaring it, or would find
+        Rejected: A version cannot read the stored data, would drop data without declaring it, or would find
             the data of a dropped table or field again.
     """
-    new = versions[max(versions)]
+    remaining = [each for version, each in sorted(versions.items()) if version >= running]
+    for position in range(min(1, len(remaining) - 1), len(remaining)):
+        _check_version(remaining[position], remaining[:position], node, tables)
+
+
+def _check_version(new: Definition, predecessors: Sequence[Definition], node: str, tables: ReadTables) -> None:
+    """Check one version. `predecessors` are those that may still write rows before it takes over, oldest first."""
     catalog = Catalog.read(tables)
     announced = catalog.announced.get(node, {}).get(new.version)
     _check_new_tables(new, catalog, announced or {}, tables)
@@ -70,8 +77,9 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
     earlier = {version: signatures for version, signatures in known.items() if version < new.version}
     if not earlier:
         return
-    if len(versions) > 1:  # The old class still runs, so what is empty now may have rows when the new one takes over.
-        check_lossless(versions[min(versions)], new)
+    if predecessors:  # What is empty now may have rows when the new class takes over.
+        _check_chain(predecessors, new)
+        earlier |= {each.version: each.signatures for each in predecessors[1:]}
     for version, signatures in sorted(earlier.items()):
         for name, signature in _table_signatures(signatures).items():
             # Anything that only older versions had was already dropped when the last earlier version took over.
@@ -86,6 +94,18 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
                 path = min(revived)
                 remedy = "give the new field the type Annotated[..., StoredAs(...)] with an unused name"
                 raise _reused(new, f"the field {path}", path, remedy)
+
+
+def _check_chain(predecessors: Sequence[Definition], new: Definition) -> None:
+    """Raise `Rejected` unless `new` can take over directly from each of `predecessors`."""
+    *skipping, previous = predecessors
+    check_lossless(previous, new)
+    for old in skipping:
+        for name, signature in _table_signatures(old.signatures).items():
+            if name in _by_stored_name(new) and name not in _by_stored_name(previous):
+                raise _reused(new, f"the table {name}", name, f'give the new table stored_as="{name}{new.version}"')
+            for error in _misreadings(new, name, signature, old.version):
+                raise error
 
 
 def _check_new_tables(new: Definition, catalog: Catalog, announced: Signatures, tables: ReadTables) -> None:

@@ -62,37 +62,39 @@ class SwitchGuard:
         `versions` and `running` are as for `Screening`. `is_before_switch` is `Runtime.is_before_switch`, bound to the
         object's name.
         """
-        self._oldest = versions[min(versions)]
+        self._versions = versions
         self._latest = versions[max(versions)]
         self._running = running
         self._is_before_switch = is_before_switch
 
-    def next_objection(self, command: Value, caller: bytes | None) -> str:
-        """Return the reason why the latest version of the class would reject the command, or "" if it would not.
+    def next_objection(self, command: Value, caller: bytes | None, running: int) -> str:
+        """Return the reason why a version after `running` would reject the command, or "" if none would.
 
         Call this before the `fit` notes are stripped from the arguments.
         """
-        latest = self._latest
+        later = (each for version, each in sorted(self._versions.items()) if version > running)
+        return next(filter(None, (self._objection_of(each, command, caller) for each in later)), "")
+
+    def _objection_of(self, later: Definition, command: Value, caller: bytes | None) -> str:
         name = method_of(command)
-        if caller is not None and (objection := latest.objection_to(name, caller)):
+        if caller is not None and (objection := later.objection_to(name, caller)):
             return objection
-        if name in latest.methods and latest.methods[name].changeable:
+        if name in later.methods and later.methods[name].changeable:
             copied = plain_copy(command)  # The check removes the notes, which the running version needs, too.
             calls = calls_in(copied) if is_batch(copied) else [copied[1]]
             try:
                 for given in calls:
-                    latest.fit([name, given], latest)
+                    later.fit([name, given], self._latest)
             except Misfit as misfit:
                 return f"an argument of another version: {misfit}"
         return ""
 
-    def pinned(self, proposal: Proposal, objection: str) -> Proposal:
-        """Return a copy of the proposal that only the old version of the class executes.
+    def pinned(self, proposal: Proposal, objection: str, version: int) -> Proposal:
+        """Return a copy of the proposal that only this `version` of the class executes.
 
         If it is applied after the switch to the new version, it is rejected with `objection` as the reason.
         """
         command = proposal.command
-        version = self._oldest.version
 
         def on_result(result: Value, error: RaftclusterError | None) -> None:
             if error is not None and error.code == NOT_ENABLED and self._running() != version:
@@ -111,8 +113,8 @@ class SwitchGuard:
         name = method_of(proposal.command)
         if request_id is None or name not in definition.returned_tables:
             return proposal
-        if caller is None and self._oldest is not self._latest:
-            return proposal  # A call made without a handle does not say which of the two versions it expects.
+        if caller is None and len(self._versions) > 1:
+            return proposal  # A call made without a handle does not say which of the versions it expects.
         caller_types = unpack_types(caller or definition.types[name])
         last_old_version = self._last_converted(name, definition, caller_types.tables)
         if not last_old_version:
@@ -138,7 +140,8 @@ class SwitchGuard:
         """
         last = 0
         for table, converted in definition.returned_tables[name].items():
-            if table in callers_tables and table in self._oldest.returned_tables.get(name, ()):
+            earlier = [each for each in self._versions.values() if each is not self._latest] or [self._latest]
+            if table in callers_tables and any(table in each.returned_tables.get(name, ()) for each in earlier):
                 last = max(last, converted, callers_tables[table])
         return last
 

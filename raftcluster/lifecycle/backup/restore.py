@@ -291,6 +291,7 @@ def _check(summary: Summary, product: str, machines: MachineSet, features: Seque
             subject=summary.path,
             remedy=f"any version of {product_name(summary.product)!r} can restore it; {NAME_THE_APP}",
         )
+    machines.resume_from(summary.schema)
     schema = machines.schemas(summary.features)
     if summary.schema != schema:
         differing = [
