@@ -278,13 +278,13 @@ class RemoteNode(node_calls.NodeCalls, Closing):
             Unavailable: The command was not applied.
             OutcomeUnknown: The command may or may not have been applied.
         """
-        return self._proposer.propose(machine, command, id=chosen_id(id), deadline=deadline)
+        return self._proposer.propose(machine, command, id=chosen_id(id, (machine, command)), deadline=deadline)
 
     async def apropose(
         self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
         """The asyncio version of `propose`."""
-        return await self._proposer.apropose(machine, command, id=chosen_id(id), deadline=deadline)
+        return await self._proposer.apropose(machine, command, id=chosen_id(id, (machine, command)), deadline=deadline)
 
     def submit(
         self,
@@ -300,7 +300,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         `callback(value, error)` receives the result or the error. It runs on the connection's thread, so it must not
         block.
         """
-        self._proposer.submit(machine, command, callback, id=chosen_id(id), deadline=deadline)
+        self._proposer.submit(machine, command, callback, id=chosen_id(id, (machine, command)), deadline=deadline)
 
     def submit_many(
         self,

@@ -263,7 +263,7 @@ def _like[F: Callable[..., Any]](api: Run, method: F) -> F:
     If `api` uses up a request id in a `once` block, the method is marked as doing the same. It does not get the
     other attributes of `api`, such as its steps, which only the node can run.
     """
-    return cast(F, update_wrapper(draws_one_id(method) if is_drawing(api) else method, api, updated=()))
+    return cast(F, update_wrapper(draws_one_id(method, api) if is_drawing(api) else method, api, updated=()))
 
 
 def _client(owner: Any) -> StreamClient:

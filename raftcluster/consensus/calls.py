@@ -14,7 +14,7 @@ from raftcluster.codec import Value
 from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import KIND, VALUE, Result, error_of, rejection
 from raftcluster.errors import SAME_ID, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
-from raftcluster.internal.host import Completion, Errors
+from raftcluster.internal.host import ChosenId, Completion, Errors
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing.latencies import Latencies
 
@@ -206,9 +206,12 @@ class Calls:
             self._complete(submission, self._own_results(submission, results))
 
     def _own_results(self, submission: Submission, results: list[Result]) -> list[Result]:
-        """Return `results`, with a rejection for each command whose id was first used for another machine or method."""
+        """Return `results`, with a rejection for each command whose id was first used for another call."""
         first_uses = self._applier.first_uses
-        if not any(submission.ids) or first_uses.is_just_executed(self.ident, submission.machine, submission.commands):
+        if not any(submission.ids) or (
+            type(self.ident) is not ChosenId
+            and first_uses.is_just_executed(self.ident, submission.machine, submission.commands)
+        ):
             return results
         own = []
         for ident, command, result in zip(submission.ids, submission.commands, results, strict=True):

@@ -4,16 +4,17 @@ The ring evicts by count, and every greylist check passes through it. That is en
 which know when their first attempt began. A caller may retry much later and at another host, so these results are also
 stored by id. They share the ring's table, which puts them into snapshots, backups and digests:
 
-    "result/" id          -> [machine, method, schema, packed results], and for a provisional one its index and stamp
+    "result/" id          -> [machine, method, schema, packed results, [index, stamp] if provisional, fingerprint]
     "stamp/" stamp id     -> nothing: the order of expiry
     "total"               -> the size of all those rows, in bytes
 
-The rows are written only under the feature `raftcluster.safe-defaults`. Nothing is evicted early. Instead, nodes stop
-sending such commands while `is_full` is true.
+The rows are written only under the feature `raftcluster.safe-defaults`, and omit the trailing fields that have their
+default. Nothing is evicted early, and only the disk limits their number. Release 2.0 had a limit on the total, and its
+logs must still give that row.
 
-A result that reports a passing state is provisional. It answers only the operations that were sent before its entry was
+A result that means "try again later" is provisional. It answers only the operations that were sent before its entry was
 applied, such as a duplicate of the refused one, so that no command is applied after its caller was told otherwise. A
-later operation with the id is executed, and its result replaces the provisional one.
+later retry of the call is executed, and its result replaces the provisional one.
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftcluster.codec import pack, unpack, unpack_items
+from raftcluster.codec import Value, pack, unpack, unpack_items
 from raftcluster.consensus.operations import ID_BYTES, STAMP_BYTES, UNREADABLE, Result, Ring, are_results
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
+from raftcluster.internal.retries.fingerprints import FINGERPRINT_BYTES, NO_FINGERPRINT
 from raftcluster.machine import Tables
 
 _RESULT: Final = b"result/"
@@ -47,6 +49,14 @@ class ChosenResult(NamedTuple):
     packed: bytes
     provisional: Sequence[int] = ()
     """The index and the stamp of the entry that has stored a provisional result. Empty for a final one."""
+    fingerprint: bytes = NO_FINGERPRINT
+    """The fingerprint of the call that first used the id."""
+
+    def to_row(self) -> bytes:
+        """Return the stored form."""
+        if self.fingerprint != NO_FINGERPRINT:
+            return pack(list(self))
+        return pack(list(self[:-1] if self.provisional else self[:-2]))
 
     def answers(self, submit_index: int) -> bool:
         """Return whether this is the result of an operation that was sent when `submit_index` had been applied."""
@@ -80,13 +90,9 @@ class ChosenResults:
         row = None if self._oldest is None else self._tables.get(Ring.TABLE, _RESULT + ident)
         return None if row is None else ChosenResult(*unpack(row, limit_bytes=limits.VALUE_BYTES))
 
-    def is_full(self, now: int) -> bool:
-        """Return True if the results have reached their size limit, and an entry stamped `now` would expire none."""
-        return self._total >= limits.CHOSEN_RESULT_BYTES and self._oldest is not None and not _is_due(self._oldest, now)
-
     def add(self, ident: bytes, result: ChosenResult, stamp: int) -> None:
         """Keep `result` under an id that has none yet."""
-        row = pack(list(result if result.provisional else result[:-1]))
+        row = result.to_row()
         stamp_key = _stamp_key(stamp, ident)
         self._tables.put(Ring.TABLE, _RESULT + ident, row)
         self._tables.put(Ring.TABLE, stamp_key, b"")
@@ -150,6 +156,15 @@ def _is_row(key: bytes, value: bytes) -> bool:
     match unpack(value, limit_bytes=limits.VALUE_BYTES):
         case int():
             return key == _TOTAL
-        case [str(), str(), int(), bytes(packed)] | [str(), str(), int(), bytes(packed), [int(), int()]]:
+        case [str(), str(), int(), bytes(packed), *more] if _are_optional_fields(more):
             return key[:-ID_BYTES] == _RESULT and are_results(unpack_items(packed, [UNREADABLE]))
+    return False
+
+
+def _are_optional_fields(fields: list[Value]) -> bool:
+    match fields:
+        case [] | [[int(), int()]]:
+            return True
+        case [[] | [int(), int()], bytes(fingerprint)]:
+            return len(fingerprint) == FINGERPRINT_BYTES
     return False

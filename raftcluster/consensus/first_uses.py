@@ -4,7 +4,7 @@ The ring keeps only the result for each id, and its rows must stay identical to 
 node therefore keeps the log entries that produced those results in memory, and looks up an id's first use there. A node
 keeps the entries that it applied since startup, and those that were in its log at startup, up to a total of
 `FIRST_USE_BYTES`. An id from any other entry is treated as a retry. A result that is kept for a day records its own
-first use (see `chosen_results`).
+first use, with the fingerprint of the call (see `chosen_results`).
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ from raftcluster.consensus.chosen_results import ChosenResults
 from raftcluster.consensus.operations import Operation, Ring, decode_operation, entry_operations, split_ids
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.host import ChosenId
+from raftcluster.internal.host import ChosenId, fingerprint_of
 from raftcluster.internal.machines.machine_parts import rejected
+from raftcluster.internal.retries.fingerprints import NO_FINGERPRINT, are_different
 from raftcluster.machine import StateMachine
 
 ID_REUSED: Final = "id-reused"
-"""Error code for a command whose request id belongs to another state machine or method."""
+"""Error code for a command whose request id belongs to another call."""
 FIRST_USE_BYTES: Final = 16 * limits.MIB
 """Maximum total size of the log entries kept in memory to detect reused request ids.
 
@@ -43,6 +44,7 @@ class _Use(NamedTuple):
     machine: str
     method: str
     """Empty if the command names no method."""
+    fingerprint: bytes = NO_FINGERPRINT
 
     def __str__(self) -> str:
         return ascii(f"{self.machine}.{self.method}" if self.method else self.machine)
@@ -96,24 +98,28 @@ class FirstUses:
         return [*map(method_of, operation.commands)] == [*map(method_of, commands)]
 
     def refusal(self, ident: bytes, machine: str, command: Value) -> Rejected | None:
-        """Return the error for this command if `ident` was first used for another machine or method, else None."""
+        """Return the error for this command if `ident` was first used for another call, else None."""
         first = self._first_use(ident)
         if first is None:
             return None
         present = self._use_of(machine, command)
         is_other_method = present.method and first.method and present.method != first.method
-        if present.machine == first.machine and not is_other_method:
+        if present.machine != first.machine or is_other_method:
+            other = str(first)
+        elif are_different(first.fingerprint, fingerprint_of(ident)):
+            other = "a call with other arguments"
+        else:
             return None
         return rejected(
             ID_REUSED,
-            f"the request id of {present} was already used for {first}",
+            f"the request id of {present} was already used for {other}",
             subject="request id",
             remedy="make the same calls in the same order in each attempt, and use a different id for other work",
         )
 
     def _first_use(self, ident: bytes) -> _Use | None:
         if type(ident) is ChosenId and (kept := self._chosen.get(ident)) is not None:
-            return self._use_of(kept.machine, [kept.method])
+            return self._use_of(kept.machine, [kept.method])._replace(fingerprint=kept.fingerprint)
         command = self._entries.get(self._ring.index_of(ident))
         return None if command is None else self._uses_in(command).get(ident)
 

@@ -17,6 +17,8 @@ Old logs are replayed, so this list must not change.
 """
 NOT_ENABLED: Final = "not-enabled"
 """The code for a call of an object that some members do not support, or that is meant for another version of it."""
+NO_MACHINE: Final = "no-machine"
+"""The code for a call of an object or a state machine that the node does not run, as before a `Migration` adds it."""
 PASSING_MEMBERSHIP_CODES: Final = frozenset(
     [
         "aborted",
@@ -72,4 +74,14 @@ def is_passing(error: RaftclusterError, machine: str) -> bool:
     """
     if machine == "cluster" and error.code in PASSING_MEMBERSHIP_CODES:
         return True
-    return isinstance(with_true_class(error), Unavailable)
+    return isinstance(error, Unavailable) or (type(error) is Rejected and error.code in (TryAgain.code, NOT_ENABLED))
+
+
+def may_succeed_later(error: RaftclusterError, machine: str) -> bool:
+    """Return whether `error` means "try again later". Since 3.0, this takes the place of `is_passing`.
+
+    Any other refusal is an answer on which the program may have acted, so a retry has to get it again. A block that
+    deletes a key if it exists, and then sets it, would otherwise delete the new value in its retry.
+    """
+    is_limit = getattr(error, "_is_limit", False)
+    return is_limit or is_passing(error, machine) or isinstance(error, Refusal) or error.code == NO_MACHINE

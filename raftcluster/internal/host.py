@@ -8,10 +8,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Final, Literal, NamedTuple, Protocol, Self
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.internal.retries.fingerprints import NO_FINGERPRINT
 from raftcluster.internal.version import VERSION
 from raftcluster.machine import ReadTables
 
@@ -99,10 +100,10 @@ class Host(Protocol):
     The methods may be called from any thread.
 
     A *request id* is a 16-byte idempotency key that identifies one command forever. If it is reused, the command is not
-    applied again, and the caller gets the first result, even if the arguments differ. If the id was first used for
-    another state machine, or for another method of an object, the caller gets `Rejected` with the code `id-reused`
-    instead. A node checks this against the last 16 MiB of the commands that it has applied since startup or had in its
-    log at startup.
+    applied again, and the caller gets the first result. If the id was first used for another state machine, or for
+    another method of an object, or is a `ChosenId` with another fingerprint, the caller gets `Rejected` with the code
+    `id-reused` instead. For an id that is not chosen, a node checks this against the last 16 MiB of the commands that
+    it has applied since startup or had in its log at startup.
 
     The cluster keeps the results of its last 65,536 commands, up to 64 MiB in total. If an older command ended in
     `OutcomeUnknown`, a retry on the same node ends the same way. On another node, or after a restart, the retry is
@@ -233,12 +234,23 @@ class ChosenId(bytes):
     The cluster keeps the result under such an id for a day. An id that the library draws for itself is plain `bytes`.
     """
 
-    __slots__ = ()
+    fingerprint: bytes
+    """The fingerprint of the call that has this id. The joined ids of an operation have the joined fingerprints."""
+
+    def __new__(cls, ident: bytes | bytearray | memoryview, fingerprint: bytes = NO_FINGERPRINT) -> Self:
+        self = super().__new__(cls, ident)
+        self.fingerprint = fingerprint
+        return self
+
+
+def fingerprint_of(ident: bytes) -> bytes:
+    """Return the fingerprint that a request id carries, or `NO_FINGERPRINT`."""
+    return ident.fingerprint if type(ident) is ChosenId else NO_FINGERPRINT
 
 
 def derived_id(source: bytes, digest: bytes) -> bytes:
-    """Return `digest` as a request id that counts as chosen if `source` does."""
-    return ChosenId(digest) if type(source) is ChosenId else digest
+    """Return `digest` as a request id for the same call as `source`. It counts as chosen if `source` does."""
+    return ChosenId(digest, source.fingerprint) if type(source) is ChosenId else digest
 
 
 def check_ids(ids: Sequence[bytes | None] | None, count: int) -> None:

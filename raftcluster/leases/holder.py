@@ -40,7 +40,6 @@ from raftcluster.internal.plain_arguments import plain_arguments, refuse_timedel
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.retries.request_ids import exempt_from_once, request_id
-from raftcluster.internal.retries.turns import current_caller
 from raftcluster.internal.system import forks
 from raftcluster.internal.timing.boot_clock import boot_seconds
 from raftcluster.internal.waiting.aio import Followers
@@ -286,7 +285,7 @@ class Lease:
         if acquired:
             return self
         if self._is_held_by_caller():
-            caller = "task" if isinstance(current_caller(), asyncio.Task) else "thread"
+            caller = "task" if isinstance(_current_caller(), asyncio.Task) else "thread"
             text = f"{self.name} is already held by this {caller}"
             raise LeaseHeld(text, subject=self.name, remedy="a lease is not reentrant: pass on the one that you hold")
         text = f"{self.name} is held by another holder, or was released and its at_least has not passed yet"
@@ -342,7 +341,7 @@ class Lease:
 
     def _is_held_by_caller(self) -> bool:
         """Return whether the current task or thread acquired a lease with this name and still holds it."""
-        return (self.name, current_caller()) in self._acquired
+        return (self.name, _current_caller()) in self._acquired
 
     def _warn_of_self_deadlock(self, seconds: float) -> None:
         # Only warn: the caller may have handed the lease to another thread, which will release it.
@@ -460,7 +459,7 @@ class Lease:
                 raise Unavailable(text, subject=self.name, remedy="try again") from error
             self._renewer = renewer
             self._awaits_release = True
-            self._acquirer = current_caller()
+            self._acquirer = _current_caller()
             self._acquired.add((self.name, self._acquirer))
             return True
 
@@ -576,3 +575,12 @@ class Lease:
                 lambda done: self._renewer_end.add_done_callback(lambda _: done(None, None)), deadline=math.inf
             )
             self._join()
+
+
+def _current_caller() -> asyncio.Task[Any] | threading.Thread:
+    """Return the current asyncio task, or the current thread if there is none."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # No event loop runs on this thread.
+        task = None
+    return task or threading.current_thread()

@@ -192,7 +192,7 @@ class CoreNodeApi(Closing):
                 rejected.
         """
         accepted = self._accepted(machine, command)
-        result = self._runtime.propose(machine, accepted, id=chosen_id(id), deadline=deadline)
+        result = self._runtime.propose(machine, accepted, id=chosen_id(id, (machine, accepted)), deadline=deadline)
         return plain_copy(result)
 
     async def apropose(
@@ -200,7 +200,9 @@ class CoreNodeApi(Closing):
     ) -> Value:
         """The asyncio version of `propose`."""
         accepted = self._accepted(machine, command)
-        result = await self._runtime.apropose(machine, accepted, id=chosen_id(id), deadline=deadline)
+        result = await self._runtime.apropose(
+            machine, accepted, id=chosen_id(id, (machine, accepted)), deadline=deadline
+        )
         return plain_copy(result)
 
     def submit(
@@ -230,9 +232,9 @@ class CoreNodeApi(Closing):
         def on_result(value: Value, error: RaftclusterError | None) -> None:
             callback(plain_copy(value), error)
 
-        self._runtime.submit(
-            machine, self._accepted(machine, command), on_result, id=request_id(chosen_id(id)), deadline=deadline
-        )
+        accepted = self._accepted(machine, command)
+        ident = request_id(chosen_id(id, (machine, accepted)))
+        self._runtime.submit(machine, accepted, on_result, id=ident, deadline=deadline)
 
     def submit_many(
         self,
@@ -264,7 +266,11 @@ class CoreNodeApi(Closing):
 
         accepted = [self._accepted(machine, command) for command in commands]
         given_ids = [None] * len(accepted) if ids is None else ids
-        plain_ids = [request_id(chosen_id(each)) for each in given_ids]
+        if len(given_ids) != len(accepted):
+            raise invalid("ids", ids, "give one for each command")
+        plain_ids = [
+            request_id(chosen_id(each, (machine, command))) for each, command in zip(given_ids, accepted, strict=True)
+        ]
         self._runtime.submit_many(machine, accepted, on_results, ids=plain_ids, deadline=deadline)
 
     def _accepted(self, machine: str, command: Value) -> Value:

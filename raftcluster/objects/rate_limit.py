@@ -23,6 +23,7 @@ class RateExceeded(Rejected):
     """Raised by `RateLimit.take` if the count would exceed the limit. Nothing was counted."""
 
     code = "rate-exceeded"
+    _is_limit = True
 
 
 class RateLimit(Replicated):

@@ -229,7 +229,8 @@ class RemoteProposer:
         check_deadline(deadline)
         if ids is not None and len(ids) != len(commands):
             raise invalid("ids", ids, "give one for each command")
-        chosen = [None] * len(commands) if ids is None else [chosen_id(each) for each in ids]
+        given = [None] * len(commands) if ids is None else ids
+        chosen = [chosen_id(each, (machine, command)) for each, command in zip(given, commands, strict=True)]
         self._client.connection().check_room(len(commands))
         values: list[Value] = [None] * len(commands)
         errors: dict[int, RaftclusterError] = {}

@@ -8,7 +8,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftcluster import Mail, Node, Rejected, TryAgain, Unavailable, Worker, once
+from raftcluster import Mail, Node, Rejected, TryAgain, Worker, once
 from raftcluster.calls import protocol
 from raftcluster.codec import pack, unpack
 from raftcluster.consensus.chosen_results import inspect_row
@@ -120,16 +120,23 @@ def test_expiry_is_bounded_for_each_entry(cluster: Cluster, monkeypatch: pytest.
 
 
 @pytest.mark.slow
-def test_full_store_refuses_only_new_chosen_ids_until_results_expire(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(limits, "CHOSEN_RESULT_BYTES", 1)
-    assert place(cluster[0], "first") == 1
-    with pytest.raises(Unavailable, match="last day"):
-        place(cluster[0], "second")
-    assert place(cluster[0], "first") == 1
-    cluster.advance(DAY + 1)
-    assert place(cluster[0], "second") == 2
+def test_arguments_are_compared_only_if_both_attempts_come_after_the_upgrade() -> None:
+    feature = "raftcluster.consistent-results"
+    with older_version(feature):
+        cluster = Cluster(2, Orders, replay=False)
+    with cluster:
+        cluster.stop(0)
+        cluster.start(0)
+        assert place(cluster[0], "before") == 1
+        cluster.stop(1)
+        cluster.start(1)
+        eventually(lambda: feature in enabled_features(cluster[0]))
+        assert [place(cluster[0], "before"), place(cluster[0], "after")] == [1, 2]
+        with once("before"):
+            assert orders(cluster[0]).add(5) == 1
+        with once("after"), pytest.raises(Rejected, match="other arguments"):
+            orders(cluster[0]).add(5)
+        assert kept(cluster[0]) == 2
 
 
 @pytest.mark.slow
@@ -218,9 +225,18 @@ def test_marked_operation_unpacks_like_any_other() -> None:
 
 
 @pytest.mark.parametrize("first_index", [None, 0, ord("c")])
+@pytest.mark.parametrize("minor", [protocol.OLDEST_MINOR, protocol.MINOR])
+def test_fingerprint_is_sent_only_to_a_node_that_knows_it(minor, first_index) -> None:
+    sent = protocol.extended_id(ChosenId(b"c" * 16, b"c" * 9), first_index, minor)
+    ident, index = protocol.split_id(sent)
+    assert (ident, index) == (b"c" * 16, first_index)
+    assert ident.fingerprint == (b"c" * 9 if minor == protocol.MINOR else bytes(9))
+
+
+@pytest.mark.parametrize("first_index", [None, 0, ord("c")])
 @pytest.mark.parametrize("kind", [bytes, ChosenId])
 def test_chosen_id_reaches_the_node_as_such(kind, first_index) -> None:
-    ident, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index))
+    ident, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index, protocol.MINOR))
     assert (ident, index) == (b"c" * 16, first_index)
     assert type(ident) is kind
 

@@ -17,7 +17,7 @@ from queue import SimpleQueue
 import pytest
 
 from raftcluster import LeaseHeld, Node, Rejected, Worker, once
-from raftcluster.objects import Counter, Queue
+from raftcluster.objects import Counter, Queue, QueueFull, RateExceeded, RateLimit
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 
@@ -33,9 +33,15 @@ class Runs(Counter, name="runs"): ...
 class Jobs(Queue[str], name="jobs"): ...
 
 
+class Slots(Queue[str], name="slots"): ...
+
+
+class Limits(RateLimit, name="limits"): ...
+
+
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(3, Runs, Jobs) as running:
+    with Cluster(3, Runs, Jobs, Slots, Limits) as running:
         yield running
 
 
@@ -171,7 +177,7 @@ def test_request_id_reused_for_another_object_is_rejected(cluster: Cluster, host
     assert caught.value.code == "id-reused"
     assert len(Jobs(host)) == waiting
     with once(request):
-        assert Runs(host).add(700, name) == 1, "other arguments alone are a repetition"
+        assert Runs(host).add(1, name) == 1
 
 
 def test_request_id_reused_for_another_method_is_rejected(host: Host, name: str) -> None:
@@ -297,103 +303,104 @@ def test_sequential_steps_may_run_in_other_tasks_and_threads(host: Host, name: s
             assert asyncio.run(work()) == list(range(1, len(steps) + 1))
 
 
+def test_gathered_calls_are_applied_once(host: Host, name: str) -> None:
+    async def attempt() -> list[int]:
+        with once(name):
+            return await asyncio.gather(*(Runs(host).aadd(number, f"{name}/{number}") for number in (1, 2, 3)))
+
+    assert [asyncio.run(attempt()) for _ in range(2)] == [[1, 2, 3]] * 2
+
+
+def test_steps_in_thread_pools_are_applied_once_if_they_get_the_context(host: Host, name: str) -> None:
+    for _ in range(2):
+        with once(name), ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+            for pool in (one, other, one):
+                pool.submit(contextvars.copy_context().run, Runs(host).add, 1, name).result()
+    assert Runs(host).get(name) == 3
+
+
+def add_in_batch(host: Host, key: str) -> object:
+    batch = Runs(host).add.batch()
+    batch.add(1, key)
+    return batch.call()
+
+
+def add_with_callback(host: Host, key: str) -> object:
+    outcomes = SimpleQueue()
+    Runs(host).add.submit(lambda *outcome: outcomes.put(outcome), 1, key)
+    value, error = outcomes.get(timeout=60)
+    if error:
+        raise error
+    return value
+
+
+CHANGES: dict[str, Callable[[Host, str], object]] = {
+    "handle": lambda host, key: Runs(host).add(1, key),
+    "asyncio": lambda host, key: asyncio.run(Runs(host).aadd(1, key)),
+    "callback": add_with_callback,
+    "batch": add_in_batch,
+    "propose": lambda host, key: host.propose("runs", ["add", {"key": key}]),
+    "propose with id": lambda host, key: host.propose("runs", ["add", {"key": key}], id=key[:16].encode()),
+    "config": lambda host, key: host.config.set(key, {"a": 1}, reason=os.urandom(4).hex()),
+    "config from asyncio": lambda host, key: asyncio.run(host.config.aset(key, 1)),
+    "large value": lambda host, key: host.config.set(key[:16], key * 5_000),
+    "notification": lambda host, key: host.notifications.publish("info", key),
+    "list entry": lambda host, key: host.greylist.lists.add("allow", "sender", f"{key}@example.net"),
+}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("step", ["await", "wait_for", "task"])
-@pytest.mark.parametrize("has_own_block", [False, True])
-def test_concurrent_task_is_refused_even_if_the_first_has_finished(
-    host: Host, name: str, step: str, has_own_block: bool
+@pytest.mark.parametrize("change", CHANGES)
+def test_retry_gets_the_outcome_of_the_same_change_or_an_error(
+    cluster: Cluster, host: Host, name: str, change: str
 ) -> None:
-    async def count(user: str, start: asyncio.Event | None, done: asyncio.Event) -> None:
-        if start is not None:
-            await start.wait()
-        with once(f"{name}/{user}") if has_own_block else nullcontext():
-            await STEPS[step](Runs(host), name)
-        done.set()
-
-    async def attempt() -> None:
-        first_done = asyncio.Event()
+    with once(name):
+        first = CHANGES[change](host, f"{name}-anna")
+    for other in (cluster[1], cluster.worker(2)):
+        with once(name), pytest.raises(Rejected, match="other arguments") as caught:
+            CHANGES[change](other, f"{name}-ben")
+        assert caught.value.code == "id-reused"
         with once(name):
-            await asyncio.gather(count("anna", first_done, asyncio.Event()), count("ben", None, first_done))
-
-    with nullcontext() if has_own_block else pytest.raises(Rejected, match="concurrent tasks"):
-        asyncio.run(attempt())
-    assert Runs(host).get(name) == 1 + has_own_block
+            assert CHANGES[change](other, f"{name}-anna") == first
+    assert (Runs(host).get(f"{name}-ben"), host.config.get(f"{name}-ben")) == (0, None)
 
 
-async def as_middleware(endpoint) -> object:
-    """Run `endpoint` in a task of its own, and get its answer through a queue, as web frameworks do."""
-    answers = asyncio.Queue()
-    task = asyncio.create_task(endpoint)
-    task.add_done_callback(answers.put_nowait)
-    return (await answers.get()).result()
-
-
-SUBTASKS = {"task": asyncio.create_task, "wait_for": lambda work: asyncio.wait_for(work, 60), "web": as_middleware}
+def test_retry_may_spell_its_call_differently_and_read_its_condition_anew(host: Host, name: str) -> None:
+    with once(name):
+        first = host.config.set(name, {"a": 1, "b": [2]}, expect_revision=0)
+    with once(name):
+        retry = host.config.aset(value={"b": [2], "a": 1}, key=name, node=None, expect_revision=first, deadline=20)
+        assert asyncio.run(retry) == first
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("subtask", SUBTASKS)
-@pytest.mark.parametrize("first", STEPS)
-def test_subtask_may_hand_its_steps_to_other_tasks_and_threads(host: Host, name: str, subtask: str, first: str) -> None:
-    async def work(steps, key: str) -> list[int]:
-        return [await STEPS[step](Runs(host), key) for step in steps]
+def test_retry_succeeds_once_a_limit_has_room(host: Host, name: str) -> None:
+    limits, slots = Limits(host), Slots(host)
+    limits.take(name, limit=1, seconds=3600)
+    slots.put("first")
+    with once(f"{name}/limit"), pytest.raises(RateExceeded):
+        limits.take(name, limit=1, seconds=3600)
+    with once(f"{name}/queue"), pytest.raises(QueueFull):
+        slots.put("second", bound=1)
+    with once(f"{name}/limit"), pytest.raises(Rejected, match="other arguments"):
+        limits.take(f"another {name}", limit=1, seconds=3600)
+    limits.reset(name)
+    slots.acknowledge(slots.take().id)
+    for _ in range(2):
+        with once(f"{name}/limit"):
+            assert limits.take(name, limit=1, seconds=3600) == 0
+        with once(f"{name}/queue"):
+            number = slots.put("second", bound=1)
+    assert slots.acknowledge(number)
 
-    async def attempt(steps) -> object:
-        key = f"{name}/{steps}"
-        with once(key):
-            return await SUBTASKS[subtask](work(steps, key))
 
-    for later in itertools.product(STEPS, repeat=2):
-        assert [asyncio.run(attempt([first, *later])) for _ in range(2)] == [[1, 2, 3]] * 2
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("subtask", SUBTASKS)
-@pytest.mark.parametrize("join", ["gather", "group", "one by one"])
-def test_concurrent_tasks_of_a_subtask_are_refused(host: Host, name: str, subtask: str, join: str) -> None:
-    async def work() -> list[BaseException | None]:
-        async def count(*earlier: asyncio.Event) -> BaseException | None:
-            for each in earlier:
-                await each.wait()
-            try:
-                await Runs(host).aadd(1, name)
-            except Rejected as error:
-                return error
-            done.set()
-            return None
-
-        done = asyncio.Event()
-        if join == "gather":
-            return await asyncio.gather(count(done), count())
-        async with asyncio.TaskGroup() as group:
-            start = group.create_task if join == "group" else asyncio.create_task
-            tasks = [start(count(done)), start(count())]
-        return [await each for each in tasks]
-
-    async def attempt() -> object:
+def test_retry_gets_a_refusal_on_which_the_block_has_acted(host: Host, name: str) -> None:
+    for _ in range(2):
         with once(name):
-            return await SUBTASKS[subtask](work())
-
-    assert [type(each) for each in asyncio.run(attempt())] == [Rejected, type(None)]
-
-
-def test_task_that_runs_beside_the_owner_of_the_block_is_refused(host: Host, name: str) -> None:
-    async def attempt() -> None:
-        with once(name):
-            beside = asyncio.create_task(Runs(host).aadd(1, name))
-            await Runs(host).aadd(1, name)
-            await beside
-
-    with pytest.raises(Rejected, match="concurrent tasks"):
-        asyncio.run(attempt())
-    assert Runs(host).get(name) == 1
-
-
-def test_concurrent_thread_is_refused(host: Host, name: str) -> None:
-    with once(name), ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
-        one.submit(contextvars.copy_context().run, Runs(host).add, 1, name).result()
-        with pytest.raises(Rejected, match="concurrent tasks"):
-            other.submit(contextvars.copy_context().run, Runs(host).add, 1, name).result()
+            with pytest.raises(Rejected, match="not set"):
+                host.config.delete(name)
+            host.config.set(name, 1)
+    assert host.config.get(name) == 1
 
 
 @pytest.mark.slow

@@ -38,6 +38,7 @@ class OperationOf(NamedTuple):
     chosen_id: bytes = b""
     entries_late: int = 0
     """The number of entries that were applied since it was sent."""
+    fingerprint: bytes = bytes(9)
 
 
 Entries = Iterator[list[Any] | OperationOf]
@@ -392,6 +393,20 @@ def quarantine_chosen_ids() -> Entries:
         yield OperationOf("quarantine", [_capture(4)], third)
 
 
+def quarantine_fingerprints() -> Entries:
+    """Yield calls with fingerprints: a refusal that passes, another call with its id, its retries, and no machine."""
+    ident, other = b"a" * 16, b"b" * 16
+    node_id, node = FOUNDER[:2]
+    yield []
+    yield [["hand-over", node_id, node]]
+    yield OperationOf("quarantine", [_capture(1)], ident, fingerprint=b"\1same....")
+    yield [["end-hand-over", node_id, 6_000, False]]
+    yield OperationOf("quarantine", [_capture(2)], ident, fingerprint=b"\1other...")
+    for _ in range(2):
+        yield OperationOf("quarantine", [_capture(1)], ident, fingerprint=b"\1same....")
+        yield OperationOf("unknown", [None], other, fingerprint=b"\1same....")
+
+
 SCENARIOS = (
     cluster,
     config,
@@ -418,5 +433,6 @@ OF_ADDITIONS = (
     quarantine_merging,
     quarantine_division,
     quarantine_chosen_ids,
+    quarantine_fingerprints,
 )
 """The scenarios of what the last release has added."""

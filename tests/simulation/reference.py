@@ -11,18 +11,21 @@ only there.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import takewhile
 from typing import Any, Final
 
 from raftcluster import codec
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.errors import FrameError
+from raftcluster.errors import FrameError, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.machines.confinement import Confinement
 from raftcluster.machine import ReadTables, StateMachine
+from raftcluster.objects import QueueFull, RateExceeded
 from raftcluster.storage.ports import Entry
 
 MASK: Final = (1 << 64) - 1
 RING: Final = "engine.ring"
+DAY_MS: Final = 86_400_000
 DONE, REJECTED, FAILED, UNKNOWN = 0, 1, 2, 3
 
 CommandCallback = Callable[[int, str, bytes, Value, list[Any], int], None]
@@ -103,6 +106,10 @@ class Reference:
         self._recent: dict[bytes, list[list[Any]]] = {}
         """Id -> results, one a command."""
         self._floor = 0
+        self._chosen: dict[bytes, list[Any]] = {}
+        """Chosen id -> [machine, method, schema, packed results, [index, stamp] if provisional, fingerprint]."""
+        self._chosen_at: dict[bytes, tuple[int, bytes]] = {}
+        self._refusals: list[RaftclusterError] = []
         self._confinement = Confinement(is_read=False)
         self.entries: list[Entry] = [(b"", 0, 0), (b"", 1, 0)]
         self.digests = [0, 0]
@@ -145,10 +152,12 @@ class Reference:
 
     def _apply_operations(self, index: int, operations: list[bytes], stamp: int) -> int:
         change, new = 0, []
-        for machine, ident, submit_index, commands in self._with_one_id(operations):
-            if ident in self._recent:
+        for machine, ident, submit_index, commands, fingerprint in self._with_one_id(operations):
+            is_answered = fingerprint is not None and self._recall(ident, fingerprint, submit_index, index, stamp)
+            if is_answered or ident in self._recent:
                 continue
             results: list[list[Any]] = []
+            self._refusals.clear()
             for command in commands:
                 if submit_index < self._floor:
                     results.append([UNKNOWN])
@@ -159,27 +168,89 @@ class Reference:
                 self._on_command(index, machine, ident, command, result, stamp)
             if submit_index >= self._floor:
                 self.results[ident] = results
+                if fingerprint is not None:
+                    later = [each for each in self._refusals if self._means_later(each)]
+                    provisional = [index, stamp] if len(later) == len(commands) else []
+                    method = commands[0][0] if isinstance(commands[0], list) and type(commands[0][0]) is str else ""
+                    first_use = [machine, method, self._machines[machine].schema, pack(results)]
+                    self._keep_chosen(ident, [*first_use, provisional, fingerprint], stamp)
+                    if provisional:
+                        continue
             self._recent[ident] = results
             new.append((ident, results))
         for name, state_machine in self._machines.items():
             view = self._views[name]
             state_machine.tick(view, stamp)
             change += view.commit()
+        due = takewhile(lambda kept: kept[0] + DAY_MS <= stamp, self._chosen_at.values())
+        for _, ident in sorted(due)[: 64 + len(new)]:
+            self._forget_chosen(ident)
         if new:
             change += self._remember(index, new)
-        return change
+        return change + self._views["engine"].commit()
+
+    def _recall(self, ident: bytes, fingerprint: bytes, submit_index: int, index: int, stamp: int) -> bool:
+        """Return whether a kept result answers this use of a chosen id. If it was only provisional, forget it."""
+        kept = self._chosen.get(ident)
+        if kept is None:
+            return False
+        *first_use, provisional, first_fingerprint = kept
+        if not provisional or (fingerprint[0] == first_fingerprint[0] and fingerprint != first_fingerprint):
+            return True
+        self._forget_chosen(ident)
+        is_in_flight = ident not in self._recent and submit_index < provisional[0]
+        if is_in_flight:
+            self._keep_chosen(ident, [*first_use, [index, stamp], first_fingerprint], stamp)
+        return is_in_flight
+
+    def _means_later(self, error: RaftclusterError) -> bool:
+        if isinstance(error, Unavailable) or error.code in ("try-again", "not-enabled"):
+            return True
+        return self._confinement.has_consistent_results and isinstance(error, Refusal | RateExceeded | QueueFull)
+
+    def _keep_chosen(self, ident: bytes, fields: list[Any], stamp: int) -> None:
+        self._chosen[ident], self._chosen_at[ident] = fields, (stamp, ident)
+        *first_use, provisional, fingerprint = fields
+        row = pack(fields if any(fingerprint) else [*first_use, provisional] if provisional else first_use)
+        self._change_chosen({b"result/" + ident: row, b"stamp/" + stamp.to_bytes(8) + ident: b""})
+
+    def _forget_chosen(self, ident: bytes) -> None:
+        del self._chosen[ident]
+        stamp, _ = self._chosen_at.pop(ident)
+        self._change_chosen({b"result/" + ident: None, b"stamp/" + stamp.to_bytes(8) + ident: None})
+
+    def _change_chosen(self, rows: Mapping[bytes, bytes | None]) -> None:
+        """Write or delete rows, and keep the total of their sizes."""
+        view = self._views["engine"]
+        total = unpack(view.get("ring", b"total") or pack(0))
+        for key, row in rows.items():
+            if row is None:
+                total -= len(key) + len(self.tables[RING][key])
+                view.delete("ring", key)
+            else:
+                total += len(key) + len(row)
+                view.put("ring", key, row)
+        view.put("ring", b"total", pack(total))
 
     def _is_enabled(self, feature: str) -> bool:
         return feature in unpack(self.tables.get("cluster.facts", {}).get(b"enabled", pack([])))
 
     def _with_one_id(self, operations: list[bytes]) -> list[Any]:
-        """Decode the operations, and split those with an id per command if an earlier entry has enabled that."""
+        """Decode the operations, and split those with an id per command if an earlier entry has enabled that.
+
+        The last item of each is its fingerprint: None unless its id is chosen, and zeros if it came without one.
+        """
         found = []
-        for machine, ident, submit_index, commands in map(unpack, operations):
-            if len(ident) == 16:
-                found.append((machine, ident, submit_index, commands))
-            elif self._is_enabled("raftcluster.id-per-command"):
-                found += [(machine, ident[16 * n :][:16], submit_index, [each]) for n, each in enumerate(commands)]
+        for packed in operations:
+            machine, ids, submit_index, commands, *fingerprints = unpack(packed)
+            if fingerprints and not self._confinement.has_consistent_results:
+                continue
+            if len(ids) > 16 and not self._is_enabled("raftcluster.id-per-command"):
+                continue
+            is_chosen = packed[0] == 0xDC and self.has_safe_defaults
+            for n, part in enumerate([commands] if len(ids) == 16 else [[each] for each in commands]):
+                fingerprint = fingerprints[0][9 * n :][:9] if fingerprints else bytes(9)
+                found.append((machine, ids[16 * n :][:16], submit_index, part, fingerprint if is_chosen else None))
         return found
 
     def _operation(self, name: str, command: Value, stamp: int) -> tuple[list[Any], int]:
@@ -187,6 +258,7 @@ class Reference:
         try:
             result = [DONE, self._machines[name].apply(command, view, stamp)]
         except REFUSALS as error:
+            self._refusals.append(error)
             view.rollback()
             return [REJECTED, error.code, error.message, error.subject, error.remedy], 0
         except Exception as error:  # noqa: BLE001 - any failure of a machine is a result

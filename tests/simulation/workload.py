@@ -14,6 +14,7 @@ from typing import Any, Final
 from raftcluster.codec import pack
 from raftcluster.consensus.operations import Operation
 from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.internal.host import ChosenId, fingerprint_of
 from raftcluster.mail.greylist.machine.check import HEAD, command
 from raftcluster.mail.greylist.machine.record import node_label
 from tests.long.fuzz.surfaces.cluster import GENESIS
@@ -372,8 +373,15 @@ class Workload:
 class BatchWorkload(Workload):
     """Clients that send one command each, and share operations once the feature for that is enabled.
 
-    They repeat their ids both in operations of their own and in shared ones.
+    They repeat their ids both in operations of their own and in shared ones. The ledger's clients choose their ids, as
+    a program does with `once`.
     """
+
+    def _client(self, machine: str, commands: list[Any]) -> Client:
+        client = super()._client(machine, commands)
+        if machine == "ledger":
+            client.ident = ChosenId(client.ident, b"\1" + client.number.to_bytes(8))
+        return client
 
     def begin(self) -> None:
         super().begin()
@@ -411,7 +419,10 @@ class BatchWorkload(Workload):
         scheduler.counts["batches"] += 1
         scheduler.counts["repeated in a batch"] += len(repeated)
         submit_index = min(self._first_asked(client, process) for client in clients)
-        operation = Operation(machine, b"".join(ids), submit_index, [client.commands[0] for client in clients])
+        joined = b"".join(ids)
+        if machine == "ledger":
+            joined = ChosenId(joined, b"".join(map(fingerprint_of, ids)))
+        operation = Operation(machine, joined, submit_index, [client.commands[0] for client in clients])
 
         def answer(results: list[Any] | None, error: RaftclusterError | None) -> None:
             self.on_answer(process, results is not None)

@@ -3,7 +3,7 @@
 There is one rule: in a `once` block, each call that can change the cluster draws exactly one id, and no other call
 draws any. Code that proposes a command gets its id from `request_id`. A method that may propose several commands, or
 none, is decorated with `draws_one_id`. As a result, the later calls in a block get the same ids in every attempt, on a
-node or on a worker.
+node or on a worker. The id carries the fingerprint of the call that drew it, as do the ids derived from it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from uuid import UUID
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import ID_BYTES as ID_BYTES
 from raftcluster.internal.host import ChosenId, derived_id
-from raftcluster.internal.retries.turns import Turns
+from raftcluster.internal.retries.fingerprints import API_FORM, describe_call, fingerprint
 
 
 class _Ids:
@@ -37,16 +37,15 @@ class _Ids:
         self._numbers = count(1)
         self._drawn = 0
         self._process = os.getpid()
-        self._turns = Turns() if is_user_block else None
+        self.is_user_block = is_user_block
 
-    def draw(self, *, takes_turn: bool = True) -> bytes | None:
+    def draw(self, call: object = None, form: int = API_FORM) -> bytes | None:
         if not self._is_usable():
             return None
-        if takes_turn and self._turns is not None:
-            self._turns.take()
         number = next(self._numbers)
         self._drawn = number
-        return self._id_at(number)
+        ident = self._id_at(number)
+        return ChosenId(ident, fingerprint(call, form)) if self.is_user_block and call is not None else ident
 
     def upcoming(self) -> bytes | None:
         return self._id_at(self._drawn + 1) if self._is_usable() else None
@@ -72,19 +71,18 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
             node.config.set("antispam/threshold", 5)
 
     Each call in the block that can change the cluster gets a request id, which is derived from `ident` and the order of
-    these calls. A retry must therefore make the same changes in the same order, on any node or worker. It may read
-    whatever it likes. A command that was already applied returns its first result, even if its arguments have changed.
-    A command whose id was used for another object or method is not applied, and raises `Rejected` with the code
-    `id-reused`.
+    these calls. For a day, a retry on any node or worker gets the outcome of the same change. If it asks for another
+    change than the first attempt, it is not applied, and raises `Rejected` with the code `id-reused`. The author, the
+    reason, conditions and timeouts may differ, and a retry may read whatever it likes.
 
-    Concurrent tasks have no fixed order, so each needs its own block: a command of the second raises `Rejected`. Code
-    in the block may hand one step at a time to another task or thread, as `asyncio.wait_for` and
-    `asyncio.to_thread` do. The block does not cover a task that outlives it, or a process that is forked inside it.
+    An error that means "try again later" is no outcome, so the retry runs anew. That applies to `Unavailable`,
+    `Refusal`, `RateExceeded`, `QueueFull` and their subclasses.
 
-    The cluster keeps each result for a day, whatever other traffic there is. A command that is retried later than that
-    can be applied again. While these results fill their 512 MiB, a new command in a block raises `Unavailable`.
+    The block covers the tasks and threads that inherit its context, as those of `asyncio.gather` and
+    `asyncio.to_thread` do, until it ends. A thread pool inherits none, so submit `contextvars.copy_context().run` to
+    it. Work whose order may vary needs a block for each part.
 
-    Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
+    The manual's page on errors lists the calls that the block does not cover.
 
     Args:
         ident: A string, a UUID or 16 bytes that identify this piece of work forever. Never reuse it for other work.
@@ -148,8 +146,11 @@ def _drawing_from(ids: _Ids | None) -> Iterator[None]:
             _ids.set(outer)
 
 
-def draws_one_id[F: Callable[..., Any]](method: F) -> F:
-    """Decorate a method so that it uses exactly one id of a `once` block, however many commands it proposes."""
+def draws_one_id[F: Callable[..., Any]](method: F, api: Callable[..., Any] | None = None) -> F:
+    """Decorate a method so that it uses exactly one id of a `once` block, however many commands it proposes.
+
+    `api` is the method of the node for which a client's `method` stands.
+    """
     name = method.__name__
 
     def with_ids(ident: bytes | None, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
@@ -160,18 +161,24 @@ def draws_one_id[F: Callable[..., Any]](method: F) -> F:
     def blocking(*arguments: Any, **named: Any) -> Any:
         if _ids.get() is None:
             return method(*arguments, **named)
-        ident = request_id(None)
+        ident = method_id(api or method, arguments[1:], named)
         return copy_context().run(with_ids, ident, arguments, named)  # No interrupt can leave the inner ids active.
 
     @wraps(method)
     async def awaited(*arguments: Any, **named: Any) -> Any:
-        with ids_within(request_id(None), name.removeprefix("a")):
+        with ids_within(method_id(api or method, arguments[1:], named), name.removeprefix("a")):
             return await method(*arguments, **named)
 
     marked: Any = awaited if inspect.iscoroutinefunction(method) else blocking
     marked.__kwdefaults__ = method.__kwdefaults__  # Async twins and clients read the default deadline from it.
     vars(marked)["_draws_id"] = True
     return cast(F, marked)
+
+
+def method_id(method: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes | None:
+    """Draw the request id for a call of a method of the API. `arguments` excludes `self`."""
+    ids = _ids.get()
+    return None if ids is None else ids.draw(describe_call(method, arguments, named) if ids.is_user_block else None)
 
 
 def is_drawing(method: object) -> bool:
@@ -216,18 +223,24 @@ class RepeatedIds:
 
     def _id(self, number: int) -> bytes:
         if number not in self._drawn:
-            # The attempts run in a copy of the caller's context, where a turn would be lost to its later commands.
-            drawn = None if self._enclosing is None else self._enclosing.draw(takes_turn=False)
+            drawn = None if self._enclosing is None else self._enclosing.draw()
             self._drawn[number] = drawn or os.urandom(ID_BYTES)
         return self._drawn[number]
 
 
-def chosen_id(given: bytes | UUID | None) -> bytes | None:
-    """Convert the `id` argument of a public call to a `ChosenId`. Return None or an invalid value unchanged."""
+def chosen_id(given: bytes | UUID | None, call: object, form: int = API_FORM) -> bytes | None:
+    """Return the id that the program has chosen for a call, with the fingerprint of `call`.
+
+    That is `given`, the call's `id` argument, or else the next id of the enclosing `once`, or else None. An invalid
+    value is returned unchanged.
+    """
+    if given is None:
+        ids = _ids.get()
+        return ids.draw(call, form) if ids is not None and ids.is_user_block else None
     if isinstance(given, UUID):
-        return ChosenId(given.bytes)
-    if isinstance(given, bytes | bytearray | memoryview) and len(given) == ID_BYTES:
-        return ChosenId(given)
+        given = given.bytes
+    if type(given) is not ChosenId and isinstance(given, bytes | bytearray | memoryview) and len(given) == ID_BYTES:
+        return ChosenId(given, fingerprint(call, form))
     return given
 
 
@@ -249,10 +262,11 @@ def upcoming_id() -> bytes | None:
     return None if ids is None else ids.upcoming()
 
 
-def request_id(chosen: bytes | None) -> bytes | None:
+def request_id(chosen: bytes | None, call: object = None, form: int = API_FORM) -> bytes | None:
     """Return the request id for the next command.
 
     This is `chosen` if the caller chose one, otherwise the next id of the enclosing `once`, or None outside `once`.
+    `call` describes the call for its fingerprint, in the given `form`.
     """
     ids = _ids.get()
-    return chosen if chosen is not None or ids is None else ids.draw()
+    return chosen if chosen is not None or ids is None else ids.draw(call, form)

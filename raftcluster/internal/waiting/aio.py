@@ -31,7 +31,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import SupervisedPart
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.reporting.loggers import queue_foreign_loggers
-from raftcluster.internal.retries.request_ids import ids_within, is_drawing, request_id
+from raftcluster.internal.retries.request_ids import ids_within, is_drawing, method_id
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.call_threads import in_thread, in_thread_within
 from raftcluster.internal.waiting.flags import Doorbell, Flag
@@ -52,7 +52,8 @@ def twin[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concatenat
     @wraps(call)
     async def awaited(self: S, /, *arguments: P.args, **named: P.kwargs) -> T:
         refuse_waiting()  # Check here: the call's thread would not know that a command or read is waiting.
-        ident = request_id(None) if is_drawing(call) else None  # The thread may outlive the task's `once` block.
+        # The id is drawn here, because the thread may outlive the task's `once` block.
+        ident = method_id(call, arguments, named) if is_drawing(call) else None
         given = {**defaults, **named}
         deadline = given.get("deadline")
         if not isinstance(deadline, int | float) or math.isnan(deadline):
