@@ -22,7 +22,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid, to_count
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.error_classes import try_again
-from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Errors, Host
+from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Errors, Host, check_ids
 from raftcluster.internal.machines.scoped_tables import run_scoped
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.private import internals
@@ -266,8 +266,7 @@ class CoreNodeApi(Closing):
 
         accepted = [self._accepted(machine, command) for command in commands]
         given_ids = [None] * len(accepted) if ids is None else ids
-        if len(given_ids) != len(accepted):
-            raise invalid("ids", ids, "give one for each command")
+        check_ids([None] * len(given_ids), len(accepted))  # The runtime checks the ids themselves.
         plain_ids = [
             request_id(chosen_id(each, (machine, command))) for each, command in zip(given_ids, accepted, strict=True)
         ]
