@@ -43,7 +43,6 @@ from raftcluster.errors import RaftclusterError, Refusal, Rejected, StorageFull,
 from raftcluster.internal import failpoints, limits
 from raftcluster.internal.closing import closed_on_error
 from raftcluster.internal.reporting.loggers import get_queued_logger
-from raftcluster.internal.waiting.queues import get_within
 from raftcluster.storage import disk, key_files, runs
 from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, peek, remove_drafts
 from raftcluster.storage.filters import FilterBuilder
@@ -371,7 +370,7 @@ class LmdbTableStore:
             pause = self._do_upkeep() if self._has_upkeep else None
             if not self._sweep_pace.is_late:
                 with suppress(Empty):
-                    return get_within(self._queue, pause)
+                    return self._queue.get(timeout=pause)
 
     def _do_upkeep(self) -> float | None:
         """Do one slice of each kind of upkeep that is due.

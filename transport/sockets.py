@@ -34,11 +34,6 @@ Resolve = Callable[[str], list[str]]
 BACKLOG: Final = 128
 NO_SIGNAL: Final = int(socket.MSG_NOSIGNAL)
 """Send flag that suppresses SIGPIPE when the peer is gone."""
-_BIND_ADDRESS_NO_PORT: Final = 24
-"""Linux's IP_BIND_ADDRESS_NO_PORT option (ip(7)), for which Python 3.11 has no constant.
-
-It leaves the choice of the source port to `connect`, as for an unbound socket.
-"""
 _LISTENING: Final = "0A"
 _GLOBAL_SCOPE: Final = "00"
 _HOSTS_FILE: Final = Path("/etc/hosts")
@@ -192,7 +187,8 @@ def _connect(
             on_socket(sock)
             sock.settimeout(max(0.001, (deadline - time.monotonic()) / left))
             if local:
-                sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
+                # This leaves the choice of the source port to `connect`, as for an unbound socket.
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
                 sock.bind((local, 0))
             sock.connect(resolved)
             _set_options(sock, options)

@@ -1,7 +1,7 @@
 """Optional capabilities of a state machine: a protocol for each, and a predicate that detects it.
 
 A machine offers a capability by duck typing, and need not inherit from the protocol. The predicates use ordinary
-attribute lookup rather than `isinstance`, which would ignore a flag's value and, since Python 3.12, would miss the
+attribute lookup rather than `isinstance`, which would ignore a flag's value and would miss the
 attributes that a wrapper forwards with `__getattr__`.
 """
 

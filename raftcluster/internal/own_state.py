@@ -11,11 +11,9 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final
 
-from raftcluster.internal.concurrency.context_variables import set_temporarily
-
 is_reading_own_state: Final = ContextVar("raftcluster.is_reading_own_state", default=False)
 
 
-def reading_own_state() -> AbstractContextManager[None]:
+def reading_own_state() -> AbstractContextManager[object]:
     """Let local reads in this block use the tables as they are, even if the node has never caught up."""
-    return set_temporarily(is_reading_own_state, True)
+    return is_reading_own_state.set(True)

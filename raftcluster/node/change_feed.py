@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Sequence
+from itertools import batched
 from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
@@ -70,8 +71,7 @@ class ChangeFeed:
     def _follow(self, trail: AuditTrail, recorded: dict[str, int]) -> None:
         """Record all new changes of one trail, and advance its number in `recorded`."""
         while steps := list(trail.steps_after(self._host, recorded[trail.name])):
-            for start in range(0, len(steps), PAGE_CHANGES):
-                page = steps[start : start + PAGE_CHANGES]
+            for page in batched(steps, PAGE_CHANGES, strict=False):
                 self._recorder.note_all((step.event, step.fields) for step in page if step.event is not None)
                 recorded[trail.name] = page[-1].number
                 self._job.note_progress()

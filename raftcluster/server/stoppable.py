@@ -9,7 +9,6 @@ from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Final, Literal
 
-from raftcluster.internal.waiting.queues import get_within
 from raftcluster.internal.waiting.wakes import TaskWake
 
 LOOK_SECONDS: Final = 0.5
@@ -72,7 +71,7 @@ class Stoppable(ABC):
         end = time.monotonic() + deadline
         while not self._has_ended():
             with suppress(queue.Empty):
-                return get_within(self._stop, max(0, min(LOOK_SECONDS, end - time.monotonic())))
+                return self._stop.get(timeout=max(0, min(LOOK_SECONDS, end - time.monotonic())))
             if time.monotonic() >= end:
                 return False
         return True

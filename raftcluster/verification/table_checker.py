@@ -23,7 +23,6 @@ from raftcluster.consensus.operations import Ring
 from raftcluster.errors import RaftclusterError, StorageFailed, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.throttling.duty_cycle import rest_after
-from raftcluster.internal.waiting.queues import get_within
 from raftcluster.machine import Inspectable, StateMachine
 from raftcluster.storage.digest import Ranges
 from raftcluster.storage.image import Image
@@ -123,7 +122,7 @@ class TableChecker:
         while (left := end - time.monotonic()) > 0:
             self._sleep(0.0)
             try:
-                found = get_within(box, min(left, PIECE_SECONDS))
+                found = box.get(timeout=min(left, PIECE_SECONDS))
             except Empty:
                 continue
             if isinstance(found, RaftclusterError):

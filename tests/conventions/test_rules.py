@@ -29,21 +29,9 @@ def test_unexported_public_classes_have_docstrings() -> None:
     assert [node.name for node in classes if not node.name.startswith("_") and not ast.get_docstring(node)] == []
 
 
-def test_regexes_do_not_use_possessive_quantifiers_on_groups() -> None:
-    """Debian 12's Python matches these wrongly. Write an atomic group around the repetition."""
-    assert [path for path, text in checkout.sources(*checkout.LIBRARY).items() if re.search(r"\)[*+?]\+", text)] == []
-
-
-def test_only_the_queue_helper_calls_simplequeue_get_with_a_timeout() -> None:
-    """Otherwise Python 3.11 and 3.12 may wait forever."""
-    sources = checkout.sources(*checkout.LIBRARY)
-    waiting = [path for path, text in sources.items() if "SimpleQueue" in text and ".get(timeout=" in text]
-    assert waiting == ["raftcluster/internal/waiting/queues.py"]
-
-
 @pytest.mark.slow
 def test_library_does_not_use_pathlib_existence_checks() -> None:
-    """From Python 3.14 on, it takes every error for a missing file. Use `raftcluster.internal.system.file_status`."""
+    """It takes every error for a missing file. Use `raftcluster.internal.system.file_status`."""
     names = "(exists|is_dir|is_file|is_socket|is_symlink)"
     question = re.compile(rf"\.{names}\(\)|Path\.{names}\b")
     asking = [path for path, text in checkout.sources(*checkout.LIBRARY).items() if question.search(text)]

@@ -104,7 +104,7 @@ def run_batches(
         reduce_garbage_collection()
         yield from ((batch, run_batch(batch, disabled)) for batch in work)
         return
-    # Only a fork finds the functions of a package's `__main__`, and from Python 3.14 on that is not the default.
+    # Only a fork finds the functions of a package's `__main__`, and that is not the default.
     with ProcessPoolExecutor(
         workers, multiprocessing.get_context("fork"), initializer=reduce_garbage_collection
     ) as pool:

@@ -1,22 +1,8 @@
-"""Helpers that make context variables behave alike in all supported versions of Python.
-
-Since Python 3.14, `ContextVar.set` supports a `with` block, and a thread may inherit its creator's context.
-"""
+"""Threads that do not inherit the context variables of their creator, as an interpreter option can make them do."""
 
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import Context, ContextVar
-
-
-@contextmanager
-def set_temporarily[T](variable: ContextVar[T], value: T) -> Iterator[None]:
-    """Set `variable` to `value` within the block, and restore its previous value afterward."""
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(token)
+from collections.abc import Callable
+from contextvars import Context
 
 
 def start_without_context(name: str, work: Callable[[], None]) -> threading.Thread:
@@ -24,6 +10,6 @@ def start_without_context(name: str, work: Callable[[], None]) -> threading.Thre
 
     Raises `RuntimeError` if the process cannot start more threads.
     """
-    thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=True)
+    thread = threading.Thread(target=work, name=name, daemon=True, context=Context())
     thread.start()
     return thread

@@ -18,7 +18,6 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
 from typing import Final
 
-from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.concurrency.jobs import Jobs
 from raftcluster.internal.reporting.loggers import get_queued_logger
 
@@ -68,9 +67,9 @@ class Supervision:
         """
         return _current.get() or Supervision()
 
-    def adopting(self) -> AbstractContextManager[None]:
+    def adopting(self) -> AbstractContextManager[object]:
         """Attach every `SupervisedPart` that this thread creates within the block to this supervision."""
-        return set_temporarily(_current, self)
+        return _current.set(self)
 
     def add_failed(self, part: SupervisedPart) -> None:
         """Include `part` in the `background` alarm for as long as it reports a problem."""
@@ -122,8 +121,8 @@ class SupervisedPart:
             except BaseException as error:  # noqa: BLE001 - A thread would end without a word at `SystemExit`.
                 self._report(f"the thread {self.name} has ended with {type(error).__name__}", error)
 
-        # Since Python 3.14, a thread may inherit its creator's context, and with it the ids of `once`.
-        return threading.Thread(target=Context().run, args=(run,), name=self.name, daemon=True)
+        # A thread may inherit its creator's context, and with it the ids of `once`.
+        return threading.Thread(target=run, name=self.name, daemon=True, context=Context())
 
     def note_defect(self, error: BaseException) -> float:
         """Report an unexpected exception, and return the seconds to pause before the next attempt."""

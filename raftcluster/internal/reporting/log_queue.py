@@ -304,5 +304,5 @@ def _write_to_stderr(text: str) -> None:
 
     try:
         start_without_context(_THREAD_NAME, write).join(LAST_RESORT_SECONDS)
-    except RuntimeError:  # Since Python 3.12, an exit handler may be unable to start a thread.
+    except RuntimeError:  # An exit handler may be unable to start a thread.
         write()

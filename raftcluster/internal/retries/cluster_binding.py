@@ -10,8 +10,7 @@ A node in this process never changes its cluster, so its calls ignore bindings.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final
 
@@ -27,14 +26,9 @@ class ClusterBinding:
         self.cluster_id: str | None = None
         """None until a call has been sent."""
 
-    @contextmanager
-    def active(self) -> Iterator[None]:
+    def active(self) -> AbstractContextManager[object]:
         """Bind the calls that the current thread or task starts in the `with` block."""
-        token = current_binding.set(self)
-        try:
-            yield
-        finally:
-            current_binding.reset(token)
+        return current_binding.set(self)
 
 
 def is_other_cluster(first: str | None, second: str | None) -> bool:

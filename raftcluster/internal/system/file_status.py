@@ -1,6 +1,6 @@
 """File existence checks that raise `OSError` if the answer cannot be determined.
 
-Since Python 3.14, the `Path` methods of the same names return False on any error. A node would then mistake a log or a
+The `Path` methods of the same names return False on any error. A node would then mistake a log or a
 key for missing when its disk fails, or when its user has no access to the folder.
 """
 
@@ -43,14 +43,8 @@ def is_symlink(path: Path) -> bool:
 
 
 def tree_without_links(top: Path) -> list[Path]:
-    """Return `top` and everything that can be listed under it, except symbolic links.
-
-    In Python 3.11, `Path.rglob` stops at a link whose target is unreachable.
-    """
-    if is_symlink(top):
-        return []
-    below = [Path(where, name) for where, folders, files in os.walk(top) for name in folders + files]
-    return [top, *(each for each in below if not is_symlink(each))]
+    """Return `top` and everything that can be listed under it, except symbolic links."""
+    return [] if is_symlink(top) else [top, *(each for each in top.rglob("*") if not is_symlink(each))]
 
 
 def _has_mode(path: Path, is_wanted: Callable[[int], bool], *, follow_symlinks: bool = True) -> bool:

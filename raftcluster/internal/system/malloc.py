@@ -16,7 +16,7 @@ from typing import Final
 from raftcluster.internal.concurrency.background import Background
 
 COLLECT: Final = 20_000
-"""Net number of new objects that triggers a garbage collection. The default in Python 3.11 is 700."""
+"""Net number of new objects that triggers a garbage collection. Python's default is 2,000."""
 LARGE_BYTES: Final = 2 * 1024 * 1024
 """Size above which malloc allocates a block with mmap, at the cost of a fault for each page.
 

@@ -19,7 +19,6 @@ from typing import Any, Final
 from raftcluster.errors import Unavailable
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.call_slots import CallSlots
-from raftcluster.internal.waiting.queues import get_within
 from raftcluster.internal.waiting.wakes import call_in_loop
 
 _Work = Callable[[], None]
@@ -91,7 +90,7 @@ def _serve(inbox: queue.SimpleQueue[_Work]) -> None:
     waited = 0.0
     while True:
         try:
-            get_within(inbox, IDLE_SECONDS)()
+            inbox.get(timeout=IDLE_SECONDS)()
         except queue.Empty:
             with contextlib.suppress(ValueError):  # A task just claimed this inbox and is about to fill it.
                 _idle.remove(inbox)

@@ -7,7 +7,6 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final
 
-from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.throttling.progress import at_most_every
 
 REPORT_SECONDS: Final = 0.25
@@ -22,6 +21,6 @@ def note_read() -> None:
         on_read()
 
 
-def reporting_reads(report: Callable[[], None]) -> AbstractContextManager[None]:
+def reporting_reads(report: Callable[[], None]) -> AbstractContextManager[object]:
     """Call `report` periodically for as long as the block keeps starting reads."""
-    return set_temporarily(_on_read, at_most_every(REPORT_SECONDS, report))
+    return _on_read.set(at_most_every(REPORT_SECONDS, report))

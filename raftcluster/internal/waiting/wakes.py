@@ -12,6 +12,7 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 
 from raftcluster.internal.machines.confinement import refuse_waiting
@@ -68,13 +69,9 @@ class TaskWake:
     async def wait(self, seconds: float) -> None:
         """Wait for a signal, for at most `seconds`, which may be infinite."""
         refuse_waiting()
-        # In Python 3.11.2, `asyncio.timeout` would raise `CancelledError` during the cleanup of a canceled task.
-        timer = None if seconds == math.inf else self.loop.call_later(seconds, self._event.set)
-        try:
-            await self._event.wait()
-        finally:
-            if timer is not None:
-                timer.cancel()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == math.inf else seconds):
+                await self._event.wait()
 
     async def sleep(self, seconds: float) -> None:
         """Sleep for `seconds`, ignoring signals."""

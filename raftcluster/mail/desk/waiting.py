@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 from raftcluster.errors import Rejected
@@ -54,8 +55,8 @@ class WaitingMail:
     def find(self, keys: list[bytes]) -> dict[bytes, FoundRecord | None]:
         """Look up greylist records by key. A key maps to None unless it has an unexpired record of an actual mail."""
         found: dict[bytes, FoundRecord | None] = dict.fromkeys(keys)
-        for start in range(0, len(keys), _READ_KEYS):
-            for key, (record, has_passed) in self._states.find(keys[start : start + _READ_KEYS]).items():
+        for some in batched(keys, _READ_KEYS, strict=False):
+            for key, (record, has_passed) in self._states.find(some).items():
                 if (triplet := triplet_of(record.triplet)) and triplet.network != ANY_NETWORK:
                     found[key] = FoundRecord(triplet, record, has_passed)
         return found

@@ -19,7 +19,6 @@ from raftcluster.internal import limits
 from raftcluster.internal.waiting.aio import Answers
 from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.internal.waiting.flags import Flag
-from raftcluster.internal.waiting.queues import get_within
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, AnswerSheet, OnAnswers, OnVerdict, to_mails
 from raftcluster.mail.greylist.stages.awaited import AwaitedAnswer
@@ -286,7 +285,7 @@ class GreylistChecks(ABC):
         arrived: SimpleQueue[Sequence[Answer]] = SimpleQueue()
         self._submit(lambda _, answers: arrived.put(answers), mails, deadline, "single", None)
         try:
-            answers = get_within(arrived, max(end - time.monotonic(), 0.0))
+            answers = arrived.get(timeout=max(end - time.monotonic(), 0.0))
         except Empty:
             answers = (self._overdue(mail),)
         self._record(mails, answers)

@@ -30,7 +30,7 @@ REPORT_SESSIONS: Final = 24
 _SAME_END_SECONDS: Final = 5
 _PACKED: Final = Struct("<dBfIII?")
 
-# The greylist's answers. They are plain integers, because looking up an enum's member is slow in Python 3.11.
+# The greylist's answers. They are plain integers, because looking up an enum's member is slower.
 _NEW: Final = 1
 _EARLY: Final = 2
 _UNAVAILABLE: Final = 3

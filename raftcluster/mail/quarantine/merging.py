@@ -15,6 +15,7 @@ import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -80,8 +81,8 @@ def delivery_batches(tables: ReadTables, time: int) -> Iterator[Value]:
         for act in read_acts(tables, 0, limits.HISTORY_BURST)
         if act.what == "delivered" and _find(act.message, tables, time) is None
     ]
-    for start in range(0, len(acts), _BATCH_ACTS):
-        yield {_DELIVERIES: [*acts[start : start + _BATCH_ACTS]]}
+    for some in batched(acts, _BATCH_ACTS, strict=False):
+        yield {_DELIVERIES: [*some]}
 
 
 def _find(ident: bytes, tables: ReadTables, now: int) -> HeldMessage | None:

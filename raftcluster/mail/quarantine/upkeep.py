@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Sequence
+from itertools import batched
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
@@ -75,8 +76,8 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
     """Discard any number of messages, in batches small enough that no call times out."""
     discarded = 0
     claimed: list[str] = []
-    for start in range(0, len(ids), _DISCARD_STEP):
-        done = report_of(quarantine.discard_many, ids[start : start + _DISCARD_STEP], author=author, reason=reason)
+    for some in batched(ids, _DISCARD_STEP, strict=False):
+        done = report_of(quarantine.discard_many, some, author=author, reason=reason)
         discarded += done.messages
         claimed += done.claimed
     return Discarded(discarded, claimed)

@@ -15,6 +15,7 @@ import hmac
 import re
 import secrets
 import time
+from itertools import batched
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster.codec import Value
@@ -148,8 +149,8 @@ def _remove_invalid(node: CoreNode, author: str) -> None:
 
 
 def _delete(node: CoreNode, keys: list[str], author: str, reason: str) -> None:
-    for start in range(0, len(keys), config_limits.TRANSACTION_KEYS):
-        changes = [["delete", key] for key in keys[start : start + config_limits.TRANSACTION_KEYS]]
+    for some in batched(keys, config_limits.TRANSACTION_KEYS, strict=False):
+        changes = [["delete", key] for key in some]
         node.config.transact([], changes, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
 
 

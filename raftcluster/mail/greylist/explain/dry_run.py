@@ -10,7 +10,6 @@ from queue import Empty, SimpleQueue
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.waiting.queues import get_within
 from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts
 from raftcluster.mail.greylist.dns.rules import objection
@@ -62,7 +61,7 @@ class DryRun:
         self._pipeline.start(batch, sorted_out, on_answers, time.monotonic() + limits.CALL_SECONDS)
         while not final:
             try:
-                step = get_within(self._steps, 2 * limits.CALL_SECONDS)
+                step = self._steps.get(timeout=2 * limits.CALL_SECONDS)
             except Empty:
                 raise Unavailable("the node's lookups timed out", subject="dns", remedy="try again") from None
             step()
