@@ -79,12 +79,16 @@ class Node:
     def table(self) -> list[str]:
         """The recipients in the file that this host's mail server would read."""
         file = self.files / TABLE
-        return file.read_text().split() if file.exists() else []
+        return file.read_text(encoding="utf-8").split() if file.exists() else []
 
     def run(self, *arguments: str, stdin: str = "") -> str:
         """Run a command of the CLI on this node and return its output. The demo ends if it fails."""
         done = subprocess.run(
-            [*CLI, "-C", str(self.directory), *arguments], input=stdin, text=True, capture_output=True, check=False
+            [*CLI, "-C", str(self.directory), *arguments],
+            input=stdin,
+            encoding="utf-8",
+            capture_output=True,
+            check=False,
         )
         if done.returncode != 0:
             raise SystemExit(f"raftcluster {' '.join(arguments)} on {self.name}: {done.stderr.strip()}")
@@ -324,7 +328,8 @@ def explain(nodes: list[Node], folder: Path) -> None:
         "For Postfix's smtpd_recipient_restrictions, after the permits for your own clients, one of:"
     )
     for node in nodes:
-        click.echo(f"  {next(each for each in node.log.read_text().splitlines() if each.startswith('check_policy'))}")
+        lines = node.log.read_text(encoding="utf-8").splitlines()
+        click.echo("  " + next(each for each in lines if each.startswith("check_policy")))
     click.echo(f"Watch them:  {' '.join(CLI)} -C {nodes[0].directory} status --watch")
     click.echo(f"Stop them:   kill {pids}; rm -r {folder}")
 

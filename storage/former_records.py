@@ -30,7 +30,7 @@ def save_records(directory: DataDirectory, node_id: str, table: str, rows: Itera
     """
     name = f"{FORMER}/{node_id}/{table}{_SUFFIX}"
     directory.write(name, b"")  # Creates the folders and sets the file's mode.
-    with refusals(directory.path / name), (directory.path / name).open("w") as file:
+    with refusals(directory.path / name), (directory.path / name).open("w", encoding="utf-8") as file:
         file.writelines(f"{key.hex()} {value.hex()}\n" for key, value in rows)
         file.flush()
         os.fsync(file.fileno())

@@ -30,14 +30,16 @@ def _memory_bytes() -> int:
     """Return the size of the host's memory, or the limit of this process's container or service if that is lower."""
     sizes = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     with suppress(OSError, ValueError):
-        for line in OWN_CGROUPS.read_text().splitlines():
+        for line in OWN_CGROUPS.read_text(encoding="utf-8").splitlines():
             _, controller, name = line.split(":", 2)
             if controller not in _LIMIT_FILES:
                 continue
             own_group = Path(name.lstrip("/"))
             for group in (own_group, *own_group.parents):
                 with suppress(OSError, ValueError):  # Without a limit, the file is missing or contains "max".
-                    sizes.append(int((CGROUPS / controller / group / _LIMIT_FILES[controller]).read_text()))
+                    sizes.append(
+                        int((CGROUPS / controller / group / _LIMIT_FILES[controller]).read_text(encoding="utf-8"))
+                    )
     return min(sizes)
 
 

@@ -228,15 +228,15 @@ def listeners(port: int) -> int:
     rows: list[list[str]] = []
     for name in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):  # A kernel without IPv6 lacks the second file.
-            rows += map(str.split, Path("/proc/thread-self/net", name).read_text().splitlines())
+            rows += map(str.split, Path("/proc/thread-self/net", name).read_text(encoding="utf-8").splitlines())
     return sum(row[1].endswith(f":{port:04X}") and row[3] == _LISTENING for row in rows)
 
 
 def has_only_ipv6() -> bool:
     """Return True if this thread's network namespace has a global IPv6 address, and no IPv4 route (proc_net(5))."""
     try:
-        routes = Path("/proc/thread-self/net/route").read_text().splitlines()[1:]
-        own = Path("/proc/thread-self/net/if_inet6").read_text().splitlines()
+        routes = Path("/proc/thread-self/net/route").read_text(encoding="utf-8").splitlines()[1:]
+        own = Path("/proc/thread-self/net/if_inet6").read_text(encoding="utf-8").splitlines()
     except OSError:  # A kernel without IPv6 lacks the second file.
         return False
     return not routes and any(row.split()[3] == _GLOBAL_SCOPE for row in own)
@@ -346,7 +346,7 @@ def is_denial(error: BaseException | None) -> bool:
 def is_in_hosts_file(host: str) -> bool:
     """Return True if /etc/hosts lists `host`, so that its lookup needs no name server."""
     try:
-        lines = _HOSTS_FILE.read_text(errors="replace").lower().splitlines()
+        lines = _HOSTS_FILE.read_text(encoding="utf-8", errors="replace").lower().splitlines()
     except OSError:
         return False
     return any(host.lower() in line.partition("#")[0].split()[1:] for line in lines)

@@ -353,7 +353,9 @@ def run_postfix(program: str, *arguments: str) -> subprocess.CompletedProcess[st
     path = shutil.which(program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/usr/local/sbin")
     if path is None:
         return subprocess.CompletedProcess(program, 0, "", "")
-    return subprocess.run([path, *arguments], capture_output=True, text=True, timeout=POSTFIX_SECONDS, check=False)
+    return subprocess.run(
+        [path, *arguments], capture_output=True, encoding="utf-8", timeout=POSTFIX_SECONDS, check=False
+    )
 
 
 def list_items(text: str) -> list[str]:
@@ -364,7 +366,7 @@ def list_items(text: str) -> list[str]:
             items.append(item)
             continue
         try:
-            items += list_items(Path(item).read_text(errors="replace"))
+            items += list_items(Path(item).read_text(encoding="utf-8", errors="replace"))
         except OSError as error:
             log.warning("cannot read Postfix's domains: %s", error)
     return items

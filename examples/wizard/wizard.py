@@ -249,7 +249,7 @@ def ask(folder: Path, *words: str) -> Any:
     with socket.socket(socket.AF_UNIX) as connection, suppress(OSError, ValueError):
         connection.connect(str(folder / "wizard.sock"))
         connection.sendall(json.dumps(words).encode() + b"\n")
-        with connection.makefile() as answer:
+        with connection.makefile(encoding="utf-8") as answer:
             return json.load(answer)
     return {"error": f"the product in {folder} does not answer"}
 

@@ -290,7 +290,12 @@ def _output_of(*command: str) -> str:
     """Return the output of a systemd command, or "" if it cannot be run or times out."""
     try:
         done: subprocess.CompletedProcess[str] = subprocess.run(
-            command, capture_output=True, text=True, errors="replace", timeout=SYSTEMD_TIMEOUT, **caller_identity()
+            command,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            timeout=SYSTEMD_TIMEOUT,
+            **caller_identity(),
         )
     except OSError, subprocess.TimeoutExpired:
         return ""

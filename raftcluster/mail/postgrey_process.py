@@ -25,7 +25,7 @@ def running_postgreys() -> Iterator[tuple[str, Options]]:
         with suppress(OSError):
             line = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
             if re.match(r"(\S*/)?postgrey ", line):
-                user = int((process / "status").read_text().partition("\nUid:")[2].split()[0])
+                user = int((process / "status").read_text(encoding="utf-8").partition("\nUid:")[2].split()[0])
                 if user < _FIRST_USER or user == os.getuid():
                     yield process.name, parse_options(line)
 

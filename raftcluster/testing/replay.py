@@ -179,7 +179,7 @@ def _run_process(job: Path, answer: Path, environment: _Environment, seconds: fl
         return f"failed to start: {error}"
     if process.returncode == 0 and exists(answer):
         return ""
-    lines = output.read_text(errors="replace").strip().splitlines() or ["no message"]
+    lines = output.read_text(encoding="utf-8", errors="replace").strip().splitlines() or ["no message"]
     return f"exited with status {process.returncode}: {lines[-1]}"
 
 

@@ -14,10 +14,8 @@ from mailbox import Maildir
 from pathlib import Path
 
 import pytest
-from aiosmtpd.smtp import Envelope
 
 from examples.groups import Groups, show
-from examples.smtpd import Handler
 from raftcluster import testing
 from raftcluster.errors import Rejected
 from tests.support.gateways import SECONDS, Gateway, started
@@ -56,7 +54,12 @@ def test_smtpd_returns_a_temporary_failure_when_the_check_fails(tmp_path: Path, 
             child.kill()
 
 
+@pytest.mark.filterwarnings("ignore:.*ByteString:DeprecationWarning")
 def test_smtpd_defers_messages_until_its_settings_are_loaded() -> None:
+    from aiosmtpd.smtp import Envelope
+
+    from examples.smtpd import Handler
+
     handler = Handler(worker=None, maildir=None)
     assert asyncio.run(handler.handle_DATA(None, None, Envelope())).startswith("451 ")
 

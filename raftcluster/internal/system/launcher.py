@@ -143,7 +143,7 @@ def lock_holder(directory: Path) -> int | None:
         inode = lock.stat().st_ino
         with as_reader(), lock.open("rb") as file:
             last_holder = int(file.read(20))
-        locks = Path("/proc/locks").read_text()
+        locks = Path("/proc/locks").read_text(encoding="utf-8")
     except OSError, ValueError:
         return None
     is_held = re.search(rf"FLOCK +ADVISORY +WRITE +{last_holder} +\w+:\w+:{inode} ", locks)
@@ -157,7 +157,7 @@ def is_installed_for(directory: str | os.PathLike[str]) -> bool:
     """
     own = DIRECTORY
     with suppress(OSError, ValueError):
-        own = (_push_prefix() / "directory").read_text().strip()
+        own = (_push_prefix() / "directory").read_text(encoding="utf-8").strip()
     return _is_same(own, os.fspath(directory))
 
 
@@ -175,7 +175,7 @@ def _has_service(directory: str) -> bool:
     starts = []
     for file in [*units[:1], *sorted(drop_ins, key=lambda each: each.name)]:
         with suppress(OSError):
-            text = file.read_text(errors="replace").replace("\\\n", " ")
+            text = file.read_text(encoding="utf-8", errors="replace").replace("\\\n", " ")
             starts += re.findall(r"^\s*ExecStart\s*=(.*)", text, re.MULTILINE)
     if not starts:
         return False

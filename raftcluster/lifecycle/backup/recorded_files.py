@@ -64,7 +64,7 @@ def pieces_with_files(
     with (
         closing(snapshot.chunks),
         refusals(directory),
-        tempfile.SpooledTemporaryFile(LISTING_BYTES, "w+", dir=str(directory)) as listing,
+        tempfile.SpooledTemporaryFile(LISTING_BYTES, "w+", encoding="utf-8", dir=str(directory)) as listing,
     ):
         yield from chained(FORMAT_WITH_FILES, payloads(listing))
     for name, each in counts.items():

@@ -331,7 +331,7 @@ def _check_not_private(folder: str) -> None:
     source = ""
     path = Path(folder).resolve()
     with suppress(OSError):
-        mounts = [line.split() for line in _MOUNTS.read_text(errors="replace").splitlines()]
+        mounts = [line.split() for line in _MOUNTS.read_text(encoding="utf-8", errors="replace").splitlines()]
         sources = {Path(mount_point): root for _, _, _, root, mount_point, *_ in mounts}
         source = next((sources[each] for each in (path, *path.parents) if each in sources), "")
     if "/systemd-private-" in source:

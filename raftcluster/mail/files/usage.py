@@ -214,7 +214,9 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
         return finding("error", problem, f"Add that table to {PROXIED}, and reload Postfix.")
     if not use.type and is_name(use.name):
         with suppress(OSError, Rejected, Refusal):
-            for fault in unusable_lines(configuration, use.parameter, "", path.read_text(errors="replace")):
+            for fault in unusable_lines(
+                configuration, use.parameter, "", path.read_text(encoding="utf-8", errors="replace")
+            ):
                 return finding(
                     "error", f"defers mail at {use.name}, {fault}", "Correct it with `raftcluster files edit`."
                 )

@@ -84,7 +84,7 @@ def _listening_ports() -> set[int]:
     rows = []
     for path in _SOCKET_LISTS:
         with suppress(OSError):
-            rows += path.read_text().splitlines()[1:]  # The first line has the headings.
+            rows += path.read_text(encoding="utf-8").splitlines()[1:]  # The first line has the headings.
     ports = set()
     for row in rows:
         _, local_address, _, state, *_ = row.split()

@@ -19,11 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster import codec
-from raftcluster.errors import Refusal
 from raftcluster.extension import NodeContext
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.private import internals
-from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.timing.time_jumps import DAY_MS, unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
@@ -39,6 +37,7 @@ from raftcluster.mail.quarantine.handing_back import HandingBack
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
 from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage, read_message
 from raftcluster.mail.quarantine.reasons import to_recorded
+from raftcluster.mail.quarantine.receiver import LmtpReceiver
 from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search.index import SearchIndex
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
@@ -83,11 +82,6 @@ class HeldMail:
 
         Raises `Rejected`, `Refusal` and storage errors.
         """
-        try:
-            from raftcluster.mail.quarantine.receiver import LmtpReceiver
-        except ModuleNotFoundError as error:
-            remedy = extra_remedy("quarantine")
-            raise Refusal(f"the quarantine needs {error.name}", subject="quarantine", remedy=remedy) from error
         listen = None if listen is None else to_address(listen, "quarantine")
         release = to_address(release, "release")
         if release == listen:

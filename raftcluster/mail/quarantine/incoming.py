@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.limits import KIB, MIB
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.quarantine import limits
+from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.store import has_disk_room
 
 QUARANTINE_INCOMING_MESSAGES: Final = 32
@@ -33,6 +34,10 @@ QUARANTINE_LOADED_BYTES: Final = 32 * MIB
 
 assert limits.QUARANTINE_MESSAGE_BYTES <= QUARANTINE_INCOMING_BYTES, "The largest message is taken when it comes alone."
 
+BUSY: Final = "too many messages are arriving at once"
+
+type Hold = Callable[[Envelope, bytearray], str]
+"""Callback that holds a message and returns its id. The message buffer is valid only during the call."""
 
 log = get_logger("raftcluster.quarantine")
 

@@ -235,7 +235,7 @@ def test_message_beyond_the_concurrency_limit_is_deferred(receiver: Receiver) ->
 def test_connection_limit_evicts_idle_connections_but_not_active_ones(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcluster.mail.quarantine.receiver.LMTP_CONNECTIONS", 3)
+    monkeypatch.setattr("raftcluster.mail.quarantine.lmtp.LMTP_CONNECTIONS", 3)
     sending, reused, idle = (receiver.connect() for _ in range(3))
     assert begin(sending) == 354
     assert send(reused, b"first\r\n") == 250

@@ -34,6 +34,7 @@ def assert_pass(folder: Path, keywords: str) -> None:
         file.write_text(file.read_text().replace(released, upgraded))
     chosen = ["-m", "nightly or not nightly", "-k", keywords, *_TESTS]
     command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--numprocesses=3", *chosen]
+    command += ["-W", "ignore::DeprecationWarning:aiosmtpd.proxy_protocol"]  # Those tests import aiosmtpd themselves.
     done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)
     print(done.stdout)
     assert done.returncode == 0, done.stderr
