@@ -56,11 +56,8 @@ _draft_numbers: Final = count(1)
 _CORRUPT: Final = (lmdb.InvalidError, lmdb.CorruptedError, lmdb.VersionMismatchError, lmdb.PageNotFoundError)
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
 _UNSUITABLE: Final = (lmdb.BadValsizeError, lmdb.DbsFullError)
-_FORMAT: Final[dict[str, Any]] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
-"""Options that create new files in the LMDB 0.9 format, which every py-lmdb version can read.
-
-Since py-lmdb 3, the default format depends on the environment.
-"""
+_FORMAT: Final[dict[str, Any]] = {"lib_version": 0}
+"""Options that create new files in the LMDB 0.9 format, which `pages` reads. The default depends on the environment."""
 
 
 def database_names(transaction: Transaction) -> list[str]:

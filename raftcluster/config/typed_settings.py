@@ -528,16 +528,14 @@ def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
     """
     if (names := _allowed_names(model)) is not None:  # The other values belong to another version of the type.
         values = {name: value for name, value in values.items() if name in names}
-    invalid: type[Exception] = ValueError  # The base of pydantic's error, and of msgspec's only in recent versions.
     try:
         if _inherits(model, "msgspec", "Struct"):
             import msgspec
 
-            invalid = msgspec.ValidationError
             return msgspec.convert(dict(values), model, str_keys=True)
         # The schema has checked the types. A strict model would reject a list for a set, or a string for a secret.
         return model.model_validate(dict(values), strict=False)
-    except (ValueError, invalid) as error:
+    except ValueError as error:  # The base of both libraries' errors.
         problem = " ".join(_describe(error).split())[:500]
     raise InvalidValue(f"{prefix}: {problem}", subject=prefix)
 
