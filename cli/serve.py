@@ -24,7 +24,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.internal.system.standard_streams import fill_closed_streams
-from raftcluster.internal.system.variables import plain_value, without_comment
+from raftcluster.internal.system.variables import without_comment
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")
@@ -179,7 +179,7 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     show_default=True,
     help="Disk space that held mail may use on this host.",
 )
-@click.option("--name", help="With --peers: name of the cluster.")  # `_cluster_name` strips its comment.
+@_option("--name", help="With --peers: name of the cluster.")
 @_option(
     "--peers",
     help="Comma-separated list of all voters, each as [NAME=]HOST[:PORT]. Give every host the same list. A host "
@@ -279,13 +279,7 @@ def serve(
     if not service.form():
         return
     if wants_firewall is not None:
-        try:
-            raftcluster.set_firewall(data_directory(), wants_firewall, progress=log.warning)
-        except raftcluster.Refusal as error:
-            if firewall or not wants_firewall:
-                raise
-            # Earlier releases ignored this value, so a host that cannot use nftables must still start with it.
-            log.warning("RAFTCLUSTER_NO_FIREWALL asks for the firewall, which cannot be turned on: %s", error)
+        raftcluster.set_firewall(data_directory(), wants_firewall, progress=log.warning)
     if listen or advertise:  # This comes second, because the new address may need the firewall.
         raftcluster.readdress(data_directory(), listen, advertise, check=True)
     while True:
@@ -342,24 +336,6 @@ def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) ->
             log.warning("%s", finding)
 
 
-def _cluster_name(given: str | None, marks: str | None) -> str | None:
-    """Return the value of --name, stripping any comment or quotes from its environment variable.
-
-    Earlier releases treated those as part of the name, so they are kept if this host knows a cluster with such a name.
-    Stripping them would change that cluster's name: the members would not admit new hosts, and hosts that lost their
-    data would create a second cluster.
-    """
-    from raftcluster.lifecycle.forming.known_clusters import known_clusters  # The other commands do not need it.
-
-    is_variable = click.get_current_context().get_parameter_source("name") == ParameterSource.ENVIRONMENT
-    if given is None or not is_variable or plain_value(given) == given:
-        return given
-    known = list(known_clusters(data_directory(), marks))
-    if any("#" in name and name in given for name in known):
-        return given
-    return without_comment(given) if without_comment(given) in known else plain_value(given)
-
-
 def _roster(
     settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool, firewall: bool
 ) -> raftcluster.Roster | None:
@@ -368,7 +344,6 @@ def _roster(
     Returns None if none of --name, --peers, --observers and --secret-file was given.
     """
     given = {name: settings.pop(name) for name in ("name", "peers", "secret_file")}
-    given["name"] = _cluster_name(given["name"], settings["marks"])
     observers = settings.pop("observers") or ()
     node = settings.pop("node")
     missing = [f"--{name.replace('_', '-')} (RAFTCLUSTER_{name.upper()})" for name in given if not given[name]]

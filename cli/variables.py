@@ -43,8 +43,7 @@ class VariablesAlarm(Extension):
 def find_mistakes(environment: Mapping[str, str], options: Collection[str]) -> list[str]:
     """Return a message for each variable that probably does not have its intended effect.
 
-    None of these mistakes prevents the node from starting, because earlier releases started despite them. `options` are
-    the option names of `serve`.
+    These are only suspicions, so they must not keep the node from starting. `options` are the option names of `serve`.
     """
     misspellings = find_misspellings(environment, options)
     findings = [f"{variable} is ignored: did you mean {meant}?" for variable, meant in misspellings.items()]

@@ -7,7 +7,6 @@ README.md says how to install it, and digest.toml explains the settings.
 """
 
 import argparse
-import codecs
 import email.policy
 import hashlib
 import logging
@@ -57,8 +56,6 @@ ROUND_PREFIX: Final = "digest/round/"
 """A key for each host, with its latest `Round`."""
 SENT_PREFIX: Final = "digest/sent/"
 """A key for each mailbox. It maps a host to the time before which a digest has listed the mail that this host held."""
-PROGRESS_KEY: Final = "digest/progress"
-"""The `Progress` that release 1.0 has stored."""
 LEASE: Final = "digest"
 LEASE_SECONDS: Final = 30
 LEASE_WAIT_SECONDS: Final = 300
@@ -322,13 +319,9 @@ class Links:
     """Signed links, each of which opens one mailbox's page at any host. None is stored, so old links keep working."""
 
     def __init__(self, settings: Settings) -> None:
-        secret = Path(settings.secret_file).read_bytes()
-        # All hosts must get the same secret, however an editor has saved it.
-        if secret.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            secret = secret.decode("utf-16").encode()
-        secret = secret.removeprefix(codecs.BOM_UTF8).strip()
-        if len(secret) < MIN_SECRET_BYTES:
-            raise ValueError(f"{settings.secret_file} is too short; fill it with: openssl rand -hex 32")
+        secret = Path(settings.secret_file).read_text("utf-8-sig", "replace").strip()
+        if len(secret) < MIN_SECRET_BYTES or "\ufffd" in secret:
+            raise ValueError(f"{settings.secret_file} is too short, or not UTF-8; fill it with: openssl rand -hex 32")
         self._signer = URLSafeTimedSerializer(secret, salt="digest", signer_kwargs={"digest_method": hashlib.sha256})
         self._settings = settings
 
@@ -466,19 +459,6 @@ class Round(msgspec.Struct):
     is_finished: bool = False
 
 
-class Progress(msgspec.Struct):
-    """The last round of release 1.0, which sent in alphabetical order. Its mail must not be listed again."""
-
-    since: int = 0
-    until: int = 0
-    last_mailbox: str = ""
-    is_finished: bool = True
-
-    def listed_until(self, address: str) -> int:
-        """Return the time before which that release has listed the mail for an address."""
-        return self.until if self.is_finished or address <= self.last_mailbox else self.since
-
-
 class Sender:
     """One run of the command `send`.
 
@@ -502,7 +482,6 @@ class Sender:
         """The other members to which this host has a link."""
         self._unlike: set[str] = set()
         """The members that are not known to be like this host."""
-        self._progress = Progress()
 
     def run(self) -> bool:
         """Send what remains of this period's digests. Return False if one has failed for a reason that may pass."""
@@ -542,7 +521,6 @@ class Sender:
         self._reachable = {each["name"] for each in members if each["linked"]} - {self._worker.name}
         outlines = {name: self._stored(OUTLINE_PREFIX + name, dict, None)[0] for name in self._members}
         self._unlike = {name for name in self._members if outlines[name] != self._postfix.outline}
-        self._progress, _ = self._stored(PROGRESS_KEY, Progress, Progress())
 
     def _serve(self, mailbox: str, copies: list[Copy], until: int) -> None:
         """Send a mailbox its digest if one is due, or record why not."""
@@ -550,8 +528,7 @@ class Sender:
         listed, revision = self._stored(sent_key(mailbox), dict[str, int], {})
 
         def is_due(copy: Copy) -> bool:
-            by_old_release = self._progress.listed_until(self._settings.without_extension(copy.address))
-            since = max(listed.get(copy.holder, 0), by_old_release)
+            since = listed.get(copy.holder, 0)
             return since <= copy.captured < until and period_of(since) < period_of(until)
 
         due = list(filter(is_due, copies))

@@ -82,10 +82,7 @@ class ReplayOutcome(NamedTuple):
     def warn(self) -> None:
         """Issue a `NotReplayed` warning for each omission, attributed to the caller of `Cluster.check`."""
         for text in self.omissions:
-            try:
-                warnings.warn(text, NotReplayed, stacklevel=3)
-            except NotReplayed as warning:  # Tests that passed before replays were introduced must still pass.
-                warnings.showwarning(warning, NotReplayed, __file__, 0, line="")
+            warnings.warn(text, NotReplayed, stacklevel=3)
 
 
 class ClusterReplay:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,12 +13,10 @@ import pytest
 import raftcluster
 from raftcluster import native
 from raftcluster.cli.main import main
-from raftcluster.cli.serve import _cluster_name, _wants_firewall, serve
+from raftcluster.cli.serve import _wants_firewall, serve
 from raftcluster.cli.variables import find_mistakes
 from raftcluster.internal.system.variables import without_comment
-from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
-from tests.support import commands
 from tests.support.helpers import free_ports
 from tests.support.served import program, retried, started
 
@@ -78,7 +75,7 @@ def wants_firewall(*arguments: str, **variables: Any) -> bool | None:
 
 def cluster_name(directory: Path, *arguments: str, **variables: str) -> str | None:
     with parsed(*arguments, directory=directory, **variables) as params:
-        return _cluster_name(params["name"], params["marks"])
+        return params["name"]
 
 
 @pytest.mark.parametrize("word", YES + NO)
@@ -153,11 +150,6 @@ def test_quotes_and_spaces_of_a_verbatim_file_are_ignored(form: str, tmp_path: P
     assert cluster_name(tmp_path / "node", name=form.format("mail")) == "mail"
 
 
-def test_existing_cluster_keeps_the_quotes_in_its_name(tmp_path: Path) -> None:
-    raftcluster.init(tmp_path / "node", cluster='"mail"', node="mx1", listen=("127.0.0.1", *free_ports(1)), mail=False)
-    assert cluster_name(tmp_path / "node", name='"mail"') == '"mail"'
-
-
 def test_variable_containing_only_a_comment_is_treated_as_unset() -> None:
     assert parameters(**dict.fromkeys(VALUES, "# later")) == parameters(nameservers="")
 
@@ -175,29 +167,14 @@ def test_hash_sign_in_an_option_is_not_treated_as_a_comment(tmp_path: Path) -> N
     assert cluster_name(tmp_path, name="mail#2") == "mail#2"
 
 
-@pytest.mark.parametrize("form", ["{}", "{}/workers.sock", "unix:{}/policy", "{}/shop.py:app"])
-def test_hash_sign_in_an_existing_path_does_not_start_a_comment(tmp_path: Path, form: str) -> None:
-    folder = tmp_path / "node  # checked"
-    folder.mkdir()
-    assert without_comment(form.format(folder)) == form.format(folder)
+@pytest.mark.parametrize(("value", "name"), [("'mail  # 1'", "mail  # 1"), ("""'"mail"'""", '"mail"')])
+def test_quotes_keep_a_hash_sign_or_other_quotes(tmp_path: Path, value: str, name: str) -> None:
+    assert cluster_name(tmp_path, name=value) == name
 
 
-@pytest.mark.parametrize("fate", ["runs", "has lost its data", "was destroyed"])
-def test_hash_sign_in_an_existing_cluster_name_does_not_start_a_comment(tmp_path: Path, fate: str) -> None:
-    name = "mail  # checked"
-    directory = tmp_path / "node"
-    marks = str(tmp_path / "marks")
-    raftcluster.init(directory, cluster=name, node="mx1", listen=("127.0.0.1", *free_ports(1)), mail=False)
-    if fate == "has lost its data":
-        Mark(directory, marks).write()
-        shutil.rmtree(directory)
-    if fate == "was destroyed":
-        with raftcluster.Service(directory, policy=None) as service:
-            destroyed = commands.run(directory, "destroy", "--confirm", name)
-            assert destroyed.returncode == 0, destroyed.stderr
-            service.wait(60)
-    assert cluster_name(directory, name=name, marks=marks) == name
-    assert cluster_name(directory, name="other # checked", marks=marks) == "other"
+def test_value_does_not_depend_on_which_files_exist(tmp_path: Path) -> None:
+    (tmp_path / "node  # checked").mkdir()
+    assert without_comment(f"{tmp_path}/node  # checked") == f"{tmp_path}/node"
 
 
 @pytest.mark.slow

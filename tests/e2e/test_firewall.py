@@ -156,13 +156,13 @@ def test_failure_to_disable_the_firewall_raises_an_alarm(four: Hosts, tmp_path: 
         node.stop()
 
 
-def test_node_starts_with_a_warning_if_the_firewall_cannot_be_enabled(four: Hosts, tmp_path: Path) -> None:
+def test_node_does_not_start_without_a_firewall_that_was_asked_for(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     node.output_of("init", "--name", "e2e", "--node", node.name, "--listen", node.address, "--no-firewall")
     node.wrapper = (*WITHOUT_NET_ADMIN, "env", "RAFTCLUSTER_NO_FIREWALL=0")
-    node.serve()
-    assert "asks for the firewall, which cannot be turned on" in (tmp_path / "mx1.log").read_text()
-    node.stop()
+    refused = four.run(1, *node.words("serve"))
+    assert refused.returncode == 10, refused.stderr
+    assert "CAP_NET_ADMIN" in refused.stderr
 
 
 def test_firewall_lets_a_former_member_detect_cluster_recovery(four: Hosts, tmp_path: Path) -> None:

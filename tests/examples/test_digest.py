@@ -180,20 +180,6 @@ def test_mail_at_the_boundary_of_two_rounds_is_in_exactly_one(site):
     assert subjects(site) == [(ANN, ["edge"])] * 2
 
 
-@pytest.mark.parametrize("is_finished", [True, False])
-def test_mail_that_release_1_0_has_listed_is_not_listed_again(site, is_finished):
-    since = site.cluster[0].quarantine.show(site.hold("old", ANN, BOB)).captured + 1
-    until = site.cluster[0].quarantine.show(site.hold("last", ANN, BOB)).captured + 1
-    progress = {"period": 1, "since": since, "until": until, "last_mailbox": ANN, "is_finished": is_finished}
-    site.cluster[0].config.set("digest/progress", progress)
-    site.hold("new", ANN, BOB)
-    site.send()
-    assert site.sent() == []
-    site.cluster.advance(DAY)
-    site.send()
-    assert subjects(site) == [(ANN, ["new"]), (BOB, ["new"] if is_finished else ["new", "last"])]
-
-
 def test_key_of_a_mailbox_is_deleted_when_it_has_no_held_mail(site):
     site.hold("stays", BOB)
     message = site.hold("goes", ANN)
@@ -477,11 +463,10 @@ def test_link_works_as_long_as_mail_is_held(site, monkeypatch, retention, status
     assert (page.status_code, "ask postmaster@example.org" in page.text) == (status, status == 403)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_secret_is_the_same_with_a_byte_order_mark(tmp_path, encoding):
+def test_secret_is_the_same_with_a_byte_order_mark(tmp_path):
     settings = msgspec.toml.decode(write_settings(tmp_path).read_bytes(), type=digest.Settings)
     link = digest.Links(settings).link_for(ANN)
-    (tmp_path / "secret").write_text("\ufeff" + (tmp_path / "secret").read_text(), encoding, newline="\r\n")
+    (tmp_path / "secret").write_text("\ufeff" + (tmp_path / "secret").read_text(), "utf-8", newline="\r\n")
     assert digest.Links(settings).read(link).address == ANN
 
 

@@ -64,9 +64,9 @@ def processes(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
 
 def shown_by_check(cluster: Cluster) -> list[str]:
-    """Check the cluster while warnings are errors, and return the warnings that were shown."""
+    """Check the cluster, and return the warnings that were shown."""
     with warnings.catch_warnings(record=True) as shown:
-        warnings.simplefilter("error")
+        warnings.simplefilter("always")
         cluster.check()
     assert {each.category for each in shown} <= {NotReplayed}
     return [str(each.message) for each in shown]

@@ -24,19 +24,11 @@ def read_variable(name: str) -> str:
 
 
 def plain_value(value: str) -> str:
-    """Strip the comment, quotes and spaces around a variable's value, unless a file or folder has that very name."""
-    if quoted := _QUOTED.fullmatch(value):
-        return quoted[2]
-    value = without_comment(value)
-    return value if os.path.lexists(value.removeprefix("unix:")) else value.strip()
+    """Strip the comment, quotes and spaces around a variable's value. What the quotes enclose stays as it is."""
+    quoted = _QUOTED.fullmatch(value)
+    return quoted[2] if quoted else without_comment(value).strip()
 
 
 def without_comment(value: str) -> str:
-    """Strip the comment from a variable's value. A # in the name of an existing file or folder is not a comment."""
-    comment = _COMMENT.search(value)
-    if comment is None:
-        return value
-    path = value[: comment.start()] + comment[0].partition("/")[0]
-    if os.path.lexists(path.removeprefix("unix:")):
-        return value
-    return _COMMENT.sub("", value).strip()
+    """Strip the comment from a variable's value."""
+    return _COMMENT.sub("", value).strip() if _COMMENT.search(value) else value

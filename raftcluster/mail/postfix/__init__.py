@@ -5,9 +5,8 @@ what only a running Postfix can show. `use` describes what the node offers.
 
 `restrictions`, `relaying`, `policy_services`, `paths`, `filter_rules` and `instances` determine how mail travels
 through the site. The modules that end in `_lines` or `_check` each have the rules for one feature, as do
-`shared_tables` and `moving_in`. `syntax` finds typos, `port_clashes` finds other uses of the node's port, and
-`refused_clients` finds clients that cannot relay. `edits` turns changes into commands. Nothing here writes to Postfix's
-files.
+`shared_tables` and `moving_in`. `syntax` finds typos, and `port_clashes` finds other uses of the node's port.
+`edits` turns changes into commands. Nothing here writes to Postfix's files.
 
 These terms have a fixed meaning in the package:
 

@@ -21,7 +21,6 @@ from raftcluster.mail.postfix import (
     paths,
     policy_services,
     probes,
-    refused_clients,
     relaying,
     unserved,
 )
@@ -98,7 +97,6 @@ class _Examiner:
         if use.policy is not None:
             self._describe_deep_tests()
             self._describe_correspondents(use.policy)
-            self._unjudged += refused_clients.remarks(configuration, use.policy)
             self._unjudged += outgoing_check.remarks(configuration, use.policy)
         if use.files is not None:
             names = sorted({file_use.name for file_use in find_uses(configuration, Path(use.files))})

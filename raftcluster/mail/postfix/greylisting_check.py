@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService
-from raftcluster.mail.postfix import outgoing_check, paths, policy_services, port_clashes, refused_clients, relaying
+from raftcluster.mail.postfix import outgoing_check, paths, policy_services, port_clashes, relaying
 from raftcluster.mail.postfix.policy_services import ASK, MOVE_IN, address
 from raftcluster.mail.postfix.relaying import OWN_NETWORKS
 from raftcluster.mail.postfix.restrictions import (
@@ -49,7 +49,6 @@ def _check_server(
     for *before, last in ways:
         if last.name == ASK:  # Otherwise a table chooses which mail is greylisted, and that is not judged.
             yield from _check_own_mail(configuration, server, before, last, is_entrance=is_entrance)
-    yield from refused_clients.check(configuration, server, policy)
     yield from outgoing_check.check(configuration, server, policy)
 
     for restriction in relaying.in_force(configuration, server):

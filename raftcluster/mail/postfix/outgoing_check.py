@@ -67,12 +67,6 @@ def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
                 )
 
 
-def is_in_use(configuration: Configuration, policy: str) -> bool:
-    """Return True if any SMTP server has an outgoing check. Such a check may rely on a relay barrier in main.cf."""
-    questions = policy_services.all_questions(configuration, paths.servers(configuration))
-    return any(policy_services.is_outgoing_check(configuration, question, policy) for question in questions)
-
-
 def _is_for_own_clients(configuration: Configuration, server: MasterService, policy: str) -> bool:
     """Return True if the server admits only selected clients, and rejects all others before any outgoing check."""
     for list_name in dict.fromkeys((*BEFORE_RCPT, *lists_at_rcpt(configuration, server))):

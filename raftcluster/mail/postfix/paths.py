@@ -186,17 +186,6 @@ def has_flags_for_one(transport: MasterService) -> bool:
     return re.search(r"\bflags=\w*[DO]", transport.arguments) is not None
 
 
-def defers_mail_to_several(configuration: Configuration) -> bool:
-    """Return True if the stock `lmtp` service has single-recipient flags, but gets up to 1000 recipients per mail.
-
-    The manual of release 0.2 recommended that limit.
-    """
-    lmtp = configuration.services.get("lmtp/unix")
-    if lmtp is None or not has_flags_for_one(lmtp):
-        return False
-    return configuration.value("lmtp_destination_recipient_limit") == "1000"
-
-
 def is_for_submission(service: MasterService) -> bool:
     """Return True for a port on which the site's users submit their mail."""
     # The submission services in Postfix's stock master.cf have this option.

@@ -36,9 +36,6 @@ def check(
         return
     for rule in rules:
         yield from _check_rule(configuration, rule, node)
-    if paths.defers_mail_to_several(configuration):
-        problem = "The service lmtp has single-recipient flags, so it defers all mail with several recipients."
-        yield _finding("error", "lmtp_destination_recipient_limit", problem)
     holds: list[Hold] = []
     for entrance in paths.entrances(configuration):
         route = filter_rules.route(configuration, entrance, node, release, marked_by)

@@ -118,9 +118,6 @@ def _add_transport(edits: Edits, configuration: Configuration, name: str) -> Non
     transport = edits.service(f"{name} unix - - n - - lmtp")
     _override_all(edits, configuration, transport, _TRANSPORT_OVERRIDES, _TRANSPORT_OVERRIDES_IF_SET)
     edits.set(f"{name}_destination_recipient_limit", str(RECIPIENT_LIMIT))
-    if paths.defers_mail_to_several(configuration):
-        # The stock service can handle only one recipient at a time, and the quarantine no longer needs its high limit.
-        edits.set("lmtp_destination_recipient_limit", "1")
 
 
 def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, target: str) -> None:

@@ -141,17 +141,15 @@ def test_broken_quarantine_config_is_detected_and_repaired(change: str, expected
     assert site.findings(*QUARANTINE) == []
 
 
-def test_setup_upgrades_a_postfix_config_from_release_0_2(tmp_path: Path) -> None:
+def test_setup_moves_a_rule_from_the_stock_lmtp_service_to_a_transport_of_its_own(tmp_path: Path) -> None:
     main = f"""{RSPAMD}virtual_transport = lmtp:inet:127.0.0.1:24
-milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}
-lmtp_destination_recipient_limit = 1000"""
+milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}"""
     master = """lmtp unix - - y - - lmtp flags=O
 127.0.0.1:9780 inet n - n - - smtpd -o smtpd_milters= -o content_filter=
   -o receive_override_options=no_address_mappings,no_header_body_checks,no_unknown_recipient_checks"""
     site = PostfixDirectory(tmp_path, main, master)
     assert site.findings(*QUARANTINE) == [
         ("error", "lmtp/unix"),
-        ("error", "lmtp_destination_recipient_limit"),
         ("warning", "lmtp_line_length_limit"),
         ("warning", "message_size_limit"),
         ("warning", "local_header_rewrite_clients"),
@@ -317,19 +315,8 @@ def test_problems_in_config_generated_by_release_0_3_are_detected(tmp_path):
         .command("check", *POLICY, *QUARANTINE)
         .stdout
     )
-    assert "2525/inet lets clients relay" in output
     assert "also applies at submission/inet" in output
     assert "never scanned" in output
-
-
-def test_relay_warning_mentions_an_unreadable_access_table(tmp_path):
-    other = "check_client_access socketmap:unix:private/maps:clients"
-    main = f"{RECIPIENTS} = {OWN_CLIENTS}, {other}, reject_unauth_destination, {ASK}"
-    partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
-    PostfixDirectory(tmp_path, main, partners)
-    findings = check_postfix(PostfixUse(policy="127.0.0.1:10023"), tmp_path)
-    (problem,) = (each.problem for each in findings if "lets clients relay" in each.problem)
-    assert problem.endswith(f"refuses them, unless `{other}` permits them, too.")
 
 
 def test_sharing_a_release_port_between_postfix_instances_is_an_error(tmp_path, monkeypatch):
