@@ -6,6 +6,7 @@ would silently change letters.
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Literal
@@ -30,8 +31,7 @@ def decode(
         blocks: The content of the file.
         name: The name of the file, for the error.
         errors: `strict` rejects invalid bytes, and also NUL, which is what UTF-16 without a mark decodes to.
-        is_verbatim: Keep the line endings and the end-of-file marker of DOS. Otherwise, lines end with LF, and `strict`
-            text has no byte order marks.
+        is_verbatim: Keep the line endings. Otherwise, lines end with LF.
 
     Raises:
         Rejected: The file is not text. All text before the fault has been yielded, so read to the end before storing.
@@ -39,34 +39,23 @@ def decode(
     import webencodings  # Lazy, because most commands read no file.
 
     decoder = webencodings.IncrementalDecoder("utf-8", errors)
+    newlines = io.IncrementalNewlineDecoder(None, translate=True)
     line = 1
-    held = ""
     for block in chain(filter(None, blocks), [b""]):
         is_valid = True
         try:
-            text = held + decoder.decode(block, final=not block)
+            text = decoder.decode(block, final=not block)
         except UnicodeDecodeError as error:
-            text = held + error.object[: error.start].decode(error.encoding, errors)
+            text = error.object[: error.start].decode(error.encoding, errors)
             is_valid = False
-        if errors == "strict" and not is_verbatim:
-            text = text.replace("\ufeff", "")  # Each of several concatenated files may begin with a mark.
         if errors == "strict" and "\0" in text:
             text = text.partition("\0")[0]
             is_valid = False
-        # The next block decides whether a CR is part of CR LF or CR CR LF, and whether a marker ends the file.
-        end = max(len(text.rstrip("\r\x1a")), len(text) - 2) if block and is_valid else len(text)
-        text, held = text[:end], text[end:]
-        normal = with_line_feeds(text if block else text.removesuffix("\x1a"))
+        normal = newlines.decode(text, final=not (block and is_valid))
         yield text if is_verbatim else normal
         line += normal.count("\n")
         if not is_valid:
             raise not_text(name, line)
-
-
-def with_line_feeds(text: str) -> str:
-    """Replace CR, CR LF, and the CR CR LF that results from converting a file twice, with LF."""
-    # A regular expression would take 200 bytes of memory per match.
-    return text.replace("\r\n", "\n").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def not_text(name: str, line: int) -> Rejected:

@@ -10,7 +10,7 @@ from raftcluster import Rejected
 from raftcluster.internal.text_files import decode, to_text
 
 lines = st.lists(st.text("aü€ł😀\u010a\u2028", min_size=1, max_size=4), min_size=1, max_size=5)
-line_ends = st.sampled_from(["\n", "\r\n", "\r", "\r\r\n"])
+line_ends = st.sampled_from(["\n", "\r\n", "\r"])
 encodings = st.sampled_from([("", "utf-8"), ("\ufeff", "utf-8"), ("\ufeff", "utf-16-le"), ("\ufeff", "utf-16-be")])
 sizes = st.integers(1, 9)
 
@@ -19,19 +19,13 @@ def split(content: bytes, size: int) -> list[bytes]:
     return [content[at : at + size] for at in range(0, len(content), size)]
 
 
-@given(lines, line_ends, st.sampled_from(["", "\x1a"]), encodings, sizes)
-def test_valid_file_gives_its_text(lines: list[str], end: str, last: str, form: tuple[str, str], size: int) -> None:
+@given(lines, line_ends, encodings, sizes)
+def test_valid_file_gives_its_text(lines: list[str], end: str, form: tuple[str, str], size: int) -> None:
     mark, encoding = form
-    saved = end.join([*lines, last])
+    saved = end.join([*lines, ""])
     blocks = split((mark + saved).encode(encoding), size)
     assert "".join(decode(blocks, "file")) == "\n".join([*lines, ""])
     assert "".join(decode(blocks, "file", is_verbatim=True)) == saved
-
-
-@given(st.lists(lines, min_size=2, max_size=3), line_ends, st.sampled_from(["utf-8", "utf-16-le", "utf-16-be"]), sizes)
-def test_concatenated_files_lose_all_marks(files: list[list[str]], end: str, encoding: str, size: int) -> None:
-    content = b"".join(("\ufeff" + end.join([*each, ""])).encode(encoding) for each in files)
-    assert "".join(decode(split(content, size), "file")) == "".join(f"{line}\n" for each in files for line in each)
 
 
 @given(lines, line_ends, st.sampled_from(["\0", "\ud800", "\udc00"]), st.text("a\n", max_size=2), encodings, sizes)

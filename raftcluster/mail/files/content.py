@@ -50,10 +50,20 @@ def to_key(name: str) -> str:
     return PREFIX + name
 
 
+def with_line_feeds(text: str) -> str:
+    """Return a text whose lines end with LF, without the end-of-file marker of DOS.
+
+    Stored values may have that marker, or the CR CR LF of a file that was converted twice. Every release must write the
+    same file for them.
+    """
+    # A regular expression would take 200 bytes of memory per match.
+    return text.removesuffix("\x1a").replace("\r\n", "\n").replace("\r\n", "\n").replace("\r", "\n")
+
+
 def clean(name: str, text: str) -> str:
     """Return a decoded text as the hosts write it: without byte order marks, and with LF after its last line.
 
-    Raises `Rejected` if it contains U+FFFD. Hosts that run 1.0 apply the same rules, and all must write the same file.
+    Raises `Rejected` if it contains U+FFFD. Hosts of earlier releases apply the same rules, and must agree.
     """
     text = text.replace("\ufeff", "")
     if (at := text.find("\ufffd")) >= 0:
@@ -78,7 +88,8 @@ def unpack(name: str, value: Value) -> str:
 
     Raises `Rejected` for any other value.
     """
-    text = to_text(inflate(name, value), name, "surrogateescape").replace("\ufeff", "")
+    text = to_text(inflate(name, value), name, "surrogateescape", is_verbatim=True)
+    text = with_line_feeds(text).replace("\ufeff", "")
     if "\0" in text:
         raise not_text(name, text.count("\n", 0, text.index("\0")) + 1)
     if not text.isascii():

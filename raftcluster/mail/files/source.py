@@ -7,9 +7,9 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.text_files import to_text, with_line_feeds
+from raftcluster.internal.text_files import to_text
 from raftcluster.mail.files import limits
-from raftcluster.mail.files.content import clean
+from raftcluster.mail.files.content import clean, with_line_feeds
 from raftcluster.mail.files.entries import count_entries, find_doubts, read_keys, without_duplicates
 
 VANISHING_KEYS: Final = 3
@@ -37,7 +37,7 @@ def prepare(name: str, content: bytes, *, force: bool = False, saved_as: str = "
     text = to_text(content, saved_as or name, is_verbatim=True)
     if name.endswith((".pcre", ".regexp")) and not force:
         _check_patterns(name, text)
-    text = clean(name, with_line_feeds(text.removesuffix("\x1a")))
+    text = clean(name, with_line_feeds(text))
     if name.endswith(".table"):
         text = without_duplicates(name, text, force=force)
     if (size := len(text.encode())) > limits.FILE_BYTES:
