@@ -1,20 +1,15 @@
-"""Formats the plans that `raftcluster destroy` shows before it deletes anything.
-
-The nodes send their steps as sentences, and may run an older release. So a step is recognized by its wording, and one
-that is not recognized is printed as it is.
-"""
+"""Formats the plans that `raftcluster destroy` shows before it deletes anything."""
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from raftcluster.cli import output
 
-_FILE_REMOVAL: Final = re.compile(r"remove (?P<folder>.+)/(?P<name>[^/]+) \((\d+ bytes|[\d.]+ MiB|size unknown.*)\)")
 _TASK_PREFIX: Final = "for you to do: "
+"""How an extension marks a step that is left to the operator."""
 
 
 def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
@@ -32,28 +27,7 @@ def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
             else:
                 hosts_by_task[step.removeprefix(_TASK_PREFIX)].append(row["node"])
         if steps:
-            parts.append(host_plan(row["node"], steps, in_full=in_full))
+            parts.append(output.numbered(row["node"], steps))
     if tasks := [f"{', '.join(hosts)}: {task}" for task, hosts in hosts_by_task.items()]:
         parts.append(output.numbered("for you to do", tasks))
     return "\n".join(parts)
-
-
-def host_plan(name: str, steps: Iterable[str], *, in_full: bool) -> str:
-    """Return the numbered steps of one node. Only with `in_full` does each file have its own step, with its size."""
-    return output.numbered(name, steps if in_full else _group_files(steps))
-
-
-def _group_files(steps: Iterable[str]) -> list[str]:
-    """Merge consecutive removals from one folder. Every name stays, since a file there may be the operator's own."""
-    grouped: list[str] = []
-    for step in steps:
-        file = _FILE_REMOVAL.fullmatch(step)
-        if file is None:
-            grouped.append(step)
-            continue
-        start = f"remove from {file['folder']}: "
-        if grouped and grouped[-1].startswith(start):
-            grouped[-1] += f", {file['name']}"
-        else:
-            grouped.append(start + file["name"])
-    return grouped

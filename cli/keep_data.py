@@ -8,7 +8,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import how_to_start, load_app
 from raftcluster.cli.common import author, confirmed, control, data_directory, progress
-from raftcluster.cli.destroy_plan import cluster_plan, host_plan
+from raftcluster.cli.destroy_plan import cluster_plan
 from raftcluster.errors import NotRunning, RaftclusterError
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.launcher import this_host_command
@@ -47,7 +47,7 @@ def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -
         node = leaving.read_node(path)
         host_teardown.call_if_running(path, partial(call, "", dry_run=True))  # A working member refuses.
         steps = leaving.plan(path)
-        plan = host_plan(node["name"], steps, in_full=True)
+        plan = output.numbered(node["name"], steps)
         if dry_run:
             output.result({"changed": False, "event_id": None, "steps": steps}, plan)
             return

@@ -10,7 +10,6 @@ from pathlib import Path
 
 from raftcluster.cli import output
 from raftcluster.cli.common import author, confirmed, control, data_directory, progress
-from raftcluster.cli.destroy_plan import host_plan
 from raftcluster.internal.private import internals
 from raftcluster.lifecycle import host_teardown
 from raftcluster.lifecycle.host_teardown import LocalNode
@@ -36,7 +35,7 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     if dry_run or (confirm is None and not node.is_teardown_begun):
         steps = host_teardown.plan(path, keep_software=keep_software)
         lines = [
-            host_plan(node.name, steps, in_full=dry_run),
+            output.numbered(node.name, steps),
             *(f"this would delete {loss}" for loss in losses),
             *(
                 ["to go on alone with the data instead, add --keep-data"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftcluster.cli.destroy_plan import cluster_plan, host_plan
+from raftcluster.cli.destroy_plan import cluster_plan
 
 
 def test_full_plan_keeps_each_task_with_its_host():
@@ -28,21 +28,4 @@ def test_short_plan_ends_with_the_tasks_of_all_hosts():
         "for you to do:",
         "  1. mx1, mx3: edit main.cf",
         "  2. mx2: is down",
-    ]
-
-
-def test_short_plan_merges_only_the_files_of_one_folder():
-    software = "remove what a push installed here: /opt/raftcluster, the user (unless it still owns files)"
-    steps = [
-        "remove /data/log (1.5 MiB)",
-        "remove /data/notes (old) (12 bytes)",
-        "remove /data/private (size unknown: permission denied)",
-        "remove /other/file (0 bytes)",
-        software,
-    ]
-    assert host_plan("mx1", steps, in_full=False).splitlines() == [
-        "mx1:",
-        "  1. remove from /data: log, notes (old), private",
-        "  2. remove from /other: file",
-        f"  3. {software}",
     ]
