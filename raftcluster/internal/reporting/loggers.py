@@ -3,7 +3,7 @@
 Code that must not wait on a caller's thread either uses `get_queued_logger`. That is whatever runs in a greylist check,
 closes a node or a worker, works for other callers, or holds a lock that they need.
 
-The loggers are those of `logging.getLogger`, with their `handle` method replaced. The usual `QueueHandler`
+The loggers are those of `logging.getLogger`, with a filter that takes over each record. The usual `QueueHandler`
 would not do for a library: `dictConfig` and `assertLogs` remove it, it needs `propagate` turned off, and it misses a
 handler that the application adds to one of these loggers.
 """
@@ -11,7 +11,7 @@ handler that the application adds to one of these loggers.
 from __future__ import annotations
 
 import logging
-from contextvars import copy_context
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -26,7 +26,8 @@ from raftcluster.internal.reporting.log_queue import (
 def get_logger(name: str) -> logging.Logger:
     """Return the logger `name`, and make it queue the records of the library's threads."""
     logger = logging.getLogger(name)
-    vars(logger)["handle"] = partial(_route, logger)
+    if not any(isinstance(each, _Router) for each in logger.filters):
+        logger.filters.insert(0, _Router(logger))  # The application's filters must not run on the library's threads.
     return logger
 
 
@@ -81,22 +82,27 @@ class QueuedHandler(logging.Handler):
         return True
 
 
-def _route(logger: logging.Logger, record: logging.LogRecord) -> None:
-    """Replace a logger's `handle` method. A faulty handler does not fail the call that logs."""
-    if is_library_thread():
-        _enqueue(logger, record)
-        return
-    try:
-        if len(context := application_context()) < len(copy_context()):
-            context.run(type(logger).handle, logger, record)
-        else:
-            type(logger).handle(logger, record)
-    except Exception:  # noqa: BLE001 - The application's handlers and filters may raise anything.
-        report_failure(record)
+class _Router(logging.Filter):
+    """Passes each record of a logger to its other filters and its handlers, on the right thread."""
+
+    def __init__(self, logger: logging.Logger) -> None:
+        super().__init__()
+        self._logger = logger
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Handle the record, and tell the logger to drop it. A faulty handler does not fail the call that logs."""
+        if is_library_thread():
+            _enqueue(self._logger, record)
+            return False
+        try:
+            application_context().run(_delivery(self._logger), record)
+        except Exception:  # noqa: BLE001 - The application's handlers and filters may raise anything.
+            report_failure(record)
+        return False
 
 
 def _enqueue(logger: logging.Logger, record: logging.LogRecord) -> None:
-    process_queue().put(_frozen(logger).handle, record)
+    process_queue().put(_delivery(logger), record)
 
 
 def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
@@ -104,12 +110,13 @@ def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
     return [*logger.handlers, *inherited]
 
 
-def _frozen(logger: logging.Logger) -> logging.Logger:
-    """Return an unqueued copy of the logger, with all its present handlers, that later configuration does not affect.
+def _delivery(logger: logging.Logger) -> Callable[[logging.LogRecord], None]:
+    """Return a function that handles a record as the logger is configured now, without a queue.
 
     Calling the handlers directly would bypass subclasses of `Logger`, and the error trackers that patch that class.
     """
-    frozen = object.__new__(type(logger))
-    vars(frozen).update(vars(logger), handlers=_handlers_of(logger), filters=list(logger.filters), propagate=False)
-    del vars(frozen)["handle"]
-    return frozen
+    copy = type(logger)(logger.name)
+    copy.disabled = logger.disabled
+    copy.handlers = _handlers_of(logger)
+    copy.filters = [each for each in logger.filters if not isinstance(each, _Router)]
+    return partial(logging.Logger.handle, copy)
