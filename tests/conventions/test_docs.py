@@ -225,7 +225,7 @@ def test_manual_pages_referenced_in_code_exist() -> None:
     assert [(title, page) for title, page in sections if f"# {title}\n" not in (checkout.ROOT / page).read_text()] == []
 
 
-def test_only_the_upgrade_page_mentions_release_numbers() -> None:
+def test_manual_does_not_describe_early_releases() -> None:
     release = re.compile(r"(release|version|raftcluster|runs?)\s+0\.\d\b(?! ?s\b)", re.IGNORECASE)
     pages = [page for page in DOCS if page.parts[0] == "docs"]
-    assert [page.name for page in pages if release.search((checkout.ROOT / page).read_text())] == ["backup.md"]
+    assert [page.name for page in pages if release.search((checkout.ROOT / page).read_text())] == []

@@ -277,7 +277,7 @@ def test_record_names_its_caller_and_the_stack_names_the_real_files(handler):
     handler.take_over()
     log.warning("direct")
     assert places == [__file__]
-    assert [each.filename for each in stack if each.name == "_route"] == [get_logger.__code__.co_filename]
+    assert [each.filename for each in stack if each.name == "filter"][:1] == [get_logger.__code__.co_filename]
 
 
 def test_handler_on_the_callers_thread_is_outside_its_once_block(handler):
@@ -368,7 +368,7 @@ def test_third_party_logging_stays_synchronous_on_application_threads(handler, m
     queue_foreign_loggers("foreign")
     foreign, seen = logging.getLogger("foreign"), []
     monkeypatch.setattr(foreign, "propagate", False)
-    monkeypatch.setattr(foreign, "filters", [lambda record: seen.append(record.msg)])
+    monkeypatch.setattr(foreign, "filters", [*foreign.filters, lambda record: seen.append(record.msg)])
     handler.hang()
     on_library_thread(foreign.warning, "library")
     foreign.warning("application")

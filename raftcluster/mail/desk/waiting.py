@@ -56,7 +56,7 @@ class WaitingMail:
         """Look up greylist records by key. A key maps to None unless it has an unexpired record of an actual mail."""
         found: dict[bytes, FoundRecord | None] = dict.fromkeys(keys)
         for some in batched(keys, _READ_KEYS, strict=False):
-            for key, (record, has_passed) in self._states.find(some).items():
+            for key, (record, has_passed) in self._states.find([*some]).items():
                 if (triplet := triplet_of(record.triplet)) and triplet.network != ANY_NETWORK:
                     found[key] = FoundRecord(triplet, record, has_passed)
         return found

@@ -9,6 +9,7 @@ import asyncio
 import ipaddress
 import threading
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -94,11 +95,10 @@ class LmtpReceiver:
         deferrals = QuietLog(log)
         threads = ThreadPool(_HOLDING_THREADS, "raftcluster-holding")
         connections: dict[Any, None] = {}
-        connect = self._connection_class
-        server = connect and await self._loop.create_server(
-            lambda: connect(self._hold, intake, deferrals, threads, self._job, self._loop, connections),
-            sock=self._listener,
-        )
+        server = None
+        if self._connection_class is not None and self._listener is not None:
+            shared = (self._hold, intake, deferrals, threads, self._job, self._loop, connections)
+            server = await self._loop.create_server(partial(self._connection_class, *shared), sock=self._listener)
         loop_watch = self._loop.create_task(watch_loop(self._job))
         await self._stop.wait()
         loop_watch.cancel()

@@ -103,7 +103,7 @@ class Trial:
         after = self.observe(self.callers, self.before)
         self.judge_replies(after)
         self.judge_mail(after)
-        findings = [each for each in self.findings() if not self.was_refused(each["problem"])]
+        findings = self.findings()
         assert {each["feature"] for each in findings} == self.declined, f"rule 3: {findings}"
         if self.is_exempted:
             assert "that may be all mail" in mx_pair.command(mx_pair.primary, "check", *self.options).stdout, "rule 3"
@@ -138,14 +138,6 @@ class Trial:
         return json.loads(self.mx_pair.command(self.mx_pair.primary, "check", "--json", *self.options).stdout)[
             "findings"
         ]
-
-    def was_refused(self, problem: str) -> bool:
-        """Return True if a finding names clients that Postfix did not let relay even before the lines."""
-        found = re.match(r"(\w+)/\w+ lets clients relay by `(permit_sasl_authenticated|check_client_access)", problem)
-        if found is None:
-            return False
-        port = {"submission": 587, "2525": 2525}.get(found[1], 25)
-        return not _relays(self.before.first[Caller(1, port, "login" if "sasl" in found[2] else "partner")])
 
     def observe(self, callers: list[Caller], before: Observation | None) -> Observation:
         mx_pair = self.mx_pair
