@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Installs what `./run` needs: Debian packages, as root or through sudo, and a virtual environment in .venv.
 # If it cannot install a package, it says what is missing and exits with 3.
-venv=${RAFTCLUSTER_VENV:-.venv} # CI and the fuzzer keep a second one for Python 3.14.
+venv=${RAFTCLUSTER_VENV:-.venv} # `./run test oldest` and the fuzzer have a second one.
 
 say() { echo "./run: $*" >&2; }
 

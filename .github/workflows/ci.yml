@@ -18,7 +18,7 @@ jobs:
       options: --privileged --init --shm-size=6g
     steps:
       # Without git, the checkout would have no history, from which the tests install the earlier releases.
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
@@ -26,4 +26,10 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Docker mounts /dev/shm with noexec. The tests run programs from their data, so ./run would use the disk instead.
       - run: mount -o remount,exec /dev/shm
+      - uses: mamba-org/setup-micromamba@v2 # Debian 12 has neither Python.
+      - run: |
+          for version in 3.15 3.14; do
+            micromamba create --yes --quiet --prefix /opt/python$version --channel conda-forge python=$version
+            ln -s /opt/python$version/bin/python$version /usr/local/bin/
+          done
       - run: bash .ci/run

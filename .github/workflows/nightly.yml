@@ -18,14 +18,19 @@ jobs:
       # The test machines are overlay mounts, whose files cannot lie on the container's own overlay.
       options: --privileged --init --shm-size=6g --volume /tmp --volume /var/tmp --volume /var/cache/raftcluster-tests
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: mount -o remount,exec /dev/shm
-      - uses: mamba-org/setup-micromamba@v2 # It fetches the other versions of Python.
+      - uses: mamba-org/setup-micromamba@v2 # Debian 12 has neither Python.
+      - run: |
+          for version in 3.15 3.14; do
+            micromamba create --yes --quiet --prefix /opt/python$version --channel conda-forge python=$version
+            ln -s /opt/python$version/bin/python$version /usr/local/bin/
+          done
       - run: ./run nightly
       - uses: actions/upload-artifact@v7
         if: always()

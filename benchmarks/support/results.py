@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import platform
 import shutil
 import statistics
 import subprocess
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import psutil
 
-from benchmarks.support import host, interpreter
+from benchmarks.support import host
 from benchmarks.support.load import Sample
 from benchmarks.support.paths import ROOT
 from tests.released.releases import COMMITS
@@ -109,5 +110,5 @@ def machine(directory: Path) -> str:
     memory, fsync = psutil.virtual_memory().total / 2**30, host.fsync_ms(directory)
     return (
         f"{os.cpu_count()} cores ({host.processor()}), {memory:.0f} GiB, {fsync:.2f} ms for an fsync, "
-        f"and Python {interpreter.describe()}"
+        f"and Python {platform.python_version()} ({platform.python_compiler()})"
     )

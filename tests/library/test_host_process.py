@@ -28,7 +28,6 @@ PROGRAMS = """fork chdir gevent_before_import gevent_after_import uvloop_policy 
 node_down node_paused busy_threads fork_in_c daemon signal_handlers destructors at_exit default_sigpipe
 gevent_native_threads""".split()
 # In Python 3.14, an interrupt can make `with lock:` keep its lock (CPython issue 148874), which no library survives.
-# tests/long/versions runs this program on the newest Python.
 if sys.version_info[:2] != (3, 14):
     PROGRAMS.append("interrupts")
 
