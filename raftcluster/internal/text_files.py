@@ -31,7 +31,7 @@ def decode(
         blocks: The content of the file.
         name: The name of the file, for the error.
         errors: `strict` rejects invalid bytes, and also NUL, which is what UTF-16 without a mark decodes to.
-        is_verbatim: Keep the line endings. Otherwise, lines end with LF.
+        is_verbatim: Keep the line endings. Otherwise, lines end with LF, and `strict` text has no byte order marks.
 
     Raises:
         Rejected: The file is not text. All text before the fault has been yielded, so read to the end before storing.
@@ -48,6 +48,8 @@ def decode(
         except UnicodeDecodeError as error:
             text = error.object[: error.start].decode(error.encoding, errors)
             is_valid = False
+        if errors == "strict" and not is_verbatim:
+            text = text.replace("\ufeff", "")  # Each of several concatenated files may begin with a mark.
         if errors == "strict" and "\0" in text:
             text = text.partition("\0")[0]
             is_valid = False

@@ -121,9 +121,7 @@ def test_valid_encodings_give_the_result_of_plain_utf8(site: Site, name: str) ->
     expected = result(plain)
     for content in saved_forms(lines, Random(name)):
         assert result(content) == expected
-    if name != "value":  # A value is the user's text, whatever it has.
-        joined = site.read(reader, b"".join(f"{line}\n".encode("utf-8-sig") for line in lines))  # As by `cat`.
-        assert (joined.exit_code, site.stored()) == (expected[0], expected[3]) or "feff" in joined.output.lower()
+    assert result(b"".join(f"{line}\n".encode("utf-8-sig") for line in lines)) == expected  # Joined by `cat`.
 
 
 @pytest.mark.parametrize("name", READERS)

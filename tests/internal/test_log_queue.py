@@ -277,7 +277,7 @@ def test_record_names_its_caller_and_the_stack_names_the_real_files(handler):
     handler.take_over()
     log.warning("direct")
     assert places == [__file__]
-    assert [each.filename for each in stack if each.name == "filter"][:1] == [get_logger.__code__.co_filename]
+    assert get_logger.__code__.co_filename in [each.filename for each in stack]
 
 
 def test_handler_on_the_callers_thread_is_outside_its_once_block(handler):

@@ -28,6 +28,12 @@ def test_valid_file_gives_its_text(lines: list[str], end: str, form: tuple[str, 
     assert "".join(decode(blocks, "file", is_verbatim=True)) == saved
 
 
+@given(st.lists(lines, min_size=2, max_size=3), line_ends, st.sampled_from(["utf-8", "utf-16-le", "utf-16-be"]), sizes)
+def test_concatenated_files_lose_all_marks(files: list[list[str]], end: str, encoding: str, size: int) -> None:
+    content = b"".join(("\ufeff" + end.join([*each, ""])).encode(encoding) for each in files)
+    assert "".join(decode(split(content, size), "file")) == "".join(f"{line}\n" for each in files for line in each)
+
+
 @given(lines, line_ends, st.sampled_from(["\0", "\ud800", "\udc00"]), st.text("a\n", max_size=2), encodings, sizes)
 def test_error_names_the_first_invalid_line(
     lines: list[str], end: str, fault: str, rest: str, form: tuple[str, str], size: int
