@@ -154,7 +154,7 @@ def _describe_extension() -> str:
     if state == "in use":
         return "in use."
     if state.startswith("not built"):
-        return f"**{state}.** To build it, install gcc and python3-dev, and run `pip install -e .`"
+        return f"**{state}.** To build it, install gcc and Python's headers, and run `pip install -e .`"
     return f"**{state}.**"
 
 

@@ -13,7 +13,7 @@ BUILT = (
     "docs/reference/cli.md",
     "docs/reference/python/node.md",
     "raftcluster.egg-info/PKG-INFO",
-    "raftcluster/native/extension.abi3.so",
+    "raftcluster/native/extension.cpython-315-x86_64-linux-gnu.so",
     "tests/__pycache__/conftest.pyc",
 )
 

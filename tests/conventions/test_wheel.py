@@ -99,7 +99,6 @@ def test_wheel_contains_exactly_the_tracked_files_and_the_extension(wheel: Path)
     names = zipfile.ZipFile(wheel).namelist()
     assert {name for name in names if ".dist-info/" not in name} == {
         *tracked,
-        "raftcluster/native/extension.abi3.so",
         f"raftcluster/native/extension{sysconfig.get_config_var('EXT_SUFFIX')}",
     }
     assert [name for name in names if name.endswith("licenses/LICENSE")]

@@ -34,8 +34,8 @@ def start(extension, *arguments, folder=checkout.ROOT):
     )
 
 
-def copy_library(target, *left_out):
-    ignored = shutil.ignore_patterns("__pycache__", *left_out)  # Other processes rename files in the caches.
+def copy_library(target):
+    ignored = shutil.ignore_patterns("__pycache__")  # Other processes rename files in the caches.
     for folder in checkout.LIBRARY:
         shutil.copytree(checkout.ROOT / folder, target / folder, symlinks=True, ignore=ignored)
 
@@ -111,22 +111,6 @@ def test_c_and_python_agree_on_damaged_rows_and_at_the_limits_of_integers():
     counted = outcomes(common_lines("tests.native.commands", SEED, 2 * SCALE, "damaged", "batch"))
     print(counted)
     assert counted.keys() >= {"00", "01", "03", "04", "'error'"}
-
-
-def test_build_for_other_pythons_agrees_with_python(tmp_path):
-    """The other tests load the build for this Python, which Cython's output reaches through other macros."""
-    copy_library(tmp_path, "extension.*-*.so")
-    (tmp_path / "tests").symlink_to(checkout.ROOT / "tests")
-    with start(
-        "on", "-c", "from raftcluster.native import EXTENSION; print(EXTENSION.__file__)", folder=tmp_path
-    ) as run:
-        assert run.stdout.read().strip() == str(tmp_path / "raftcluster/native/extension.abi3.so")
-    for scenario in (
-        ["tests.native.commands", SEED, SCALE, "damaged", "batch"],
-        ["tests.native.mails", SEED, 10 * SCALE],
-    ):
-        lines = equal_lines(start("on", "-m", *scenario, folder=tmp_path), start("off", "-m", *scenario))
-        assert len(list(lines)) > 2_000
 
 
 def test_batch_gives_the_same_results_and_rows_as_single_checks():

@@ -29,4 +29,4 @@ def test_policy_server_warns_if_the_c_extension_is_missing(tmp_path, monkeypatch
     monkeypatch.setattr(native, "EXTENSION", None)
     raftcluster.init(tmp_path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     with raftcluster.Service(tmp_path, policy="inet:127.0.0.1:0"):
-        assert ("install gcc and python3-dev" in caplog.text) == is_warned
+        assert ("install gcc and Python's headers" in caplog.text) == is_warned

@@ -95,8 +95,8 @@ def _program_files() -> dict[str, Path]:
     }
     # The sources may have changed since the import, and the target host gets no `.pxd` files to compare.
     if native.EXTENSION is not None and native.is_up_to_date(native.EXTENSION):
-        builds = Path(native.EXTENSION.__file__).parent.glob("extension.*.so")
-        files |= {f"{PACKAGE}/native/{each.name}": each for each in builds}
+        extension = Path(native.EXTENSION.__file__)
+        files[f"{PACKAGE}/native/{extension.name}"] = extension
     return files
 
 
