@@ -199,6 +199,8 @@ Context = ssl.SSLContext
 
 WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 """The errors that a non-blocking socket raises when a read or write would block."""
+HOST_ROOTS: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem")
+"""The file of trusted roots on Debian, on Red Hat and on SUSE. Other distributions use one of these."""
 
 
 def connect_external(
@@ -216,6 +218,9 @@ def connect_external(
         context.load_verify_locations(cafile=ca)
     else:
         context.load_default_certs()
+        # A Python that is not the distribution's, such as conda's, does not know where the host keeps its roots.
+        if "SSL_CERT_FILE" not in os.environ and (bundle := next(filter(os.path.isfile, HOST_ROOTS), None)):
+            context.load_verify_locations(cafile=bundle)
     if certificate:
         context.load_cert_chain(certificate, key or None, password="")  # A password prompt would hang forever.
     secured = context.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)

@@ -25,6 +25,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import exporter, files, target, writer
 from raftcluster.mail.maillog.api import MailLog
+from raftcluster.transport import tls
 from raftcluster.transport.outbound import Outbound
 from tests.support.helpers import NEVER_SECONDS, PATIENCE_SECONDS, eventually, free_ports
 from tests.support.local_host import MemoryRows
@@ -385,6 +386,18 @@ def test_tls_errors_are_reported_and_nothing_is_lost(sender: Sender, pem: Pem, a
         assert receiver.messages == []
         sender.set(export_name="localhost")
         eventually(lambda: receiver.sequences() == list(range(1, 11)))
+
+
+def test_tls_trusts_the_roots_of_the_host_whatever_python_runs(
+    sender: Sender, pem: Pem, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (port,) = free_ports(1)
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.setattr(tls, "HOST_ROOTS", ("/another/distribution", pem.ca))
+    with StreamReceiver(port, pem.context) as receiver:
+        sender.set(export_certificate=pem.node, export=f"tls://localhost:{port}")
+        sender.decide(1)
+        eventually(lambda: receiver.sequences() == [1])
 
 
 def test_first_export_skips_existing_entries(sender: Sender) -> None:
