@@ -7,11 +7,11 @@ from typing import Any
 
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.rollout import Work
-from raftcluster.internal.old_releases import UPGRADE_REMEDY, is_too_old
+from raftcluster.internal.old_releases import OLDEST, UPGRADE_REMEDY, is_too_old
 
 
 def check_versions(works: Sequence[Work], statuses: Iterable[Mapping[str, Any]], pushed: str, *, upgrade: bool) -> None:
-    """Raise `Refusal` if a node older than 1.0 would run beside one that refuses it.
+    """Raise `Refusal` if a node that is too old for this release runs, or would be started.
 
     Args:
         works: The hosts, after `Rollout.look`.
@@ -31,17 +31,7 @@ def check_versions(works: Sequence[Work], statuses: Iterable[Mapping[str, Any]],
             versions.append((work.name, found.version))
         if not is_kept and work.enter:
             versions.append((work.name, pushed))
-    old = sorted({name for name, version in versions if is_too_old(version)})
-    refusing = sorted({str(version) for _, version in versions if _refuses_old_releases(version)})
-    if old and refusing:
-        names = ", ".join(old)
+    if old := ", ".join(sorted({name for name, version in versions if is_too_old(version)})):
         raise Refusal(
-            f"raftcluster on {names} is older than 1.0, and cannot be in one cluster with {refusing[-1]}; "
-            "no host was changed",
-            subject=names,
-            remedy=UPGRADE_REMEDY,
+            f"raftcluster on {old} is older than {OLDEST}; no host was changed", subject=old, remedy=UPGRADE_REMEDY
         )
-
-
-def _refuses_old_releases(version: object) -> bool:
-    return not is_too_old(version) and bool(version) and not str(version).startswith("1.")
