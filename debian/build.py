@@ -1,8 +1,8 @@
 """The Debian package: `./run deb [FOLDER]` writes raftcluster_VERSION_ARCH.deb there (by default to dist/).
 
-The package holds the wheelhouse, from which `postinst` makes the virtual environment without a network. The build fills
-the installation's paths into the maintainer scripts beside this file. The package also holds a man page for each
-command, and the manual as Markdown.
+The package holds the wheelhouse, from which `postinst` unpacks Python and makes the virtual environment without a
+network. The build fills the installation's paths into the maintainer scripts beside this file. The package also holds a
+man page for each command, and the manual as Markdown.
 """
 
 from __future__ import annotations
@@ -52,13 +52,14 @@ COMPLETIONS = {
     "zsh": "usr/share/zsh/vendor-completions/_raftcluster",
     "fish": "usr/share/fish/vendor_completions.d/raftcluster.fish",
 }
-PYTHONS = range(11, 40)
 MAINTAINER = f"{os.environ.get('DEBFULLNAME', 'raftcluster')} <{os.environ.get('DEBEMAIL', 'raftcluster@example.org')}>"
 EPOCH = os.environ.get("SOURCE_DATE_EPOCH") or str(int((ROOT / "CHANGELOG.md").stat().st_mtime))
 COPYRIGHT = f"""Copyright (c) the authors of raftcluster.
 Licensed under the Apache License 2.0, see /usr/share/common-licenses/Apache-2.0.
 
 Each wheel in {HOME}/releases holds the copyright and licence of its project.
+Those of Python and its shared libraries are in the archive beside the wheels, and after
+the installation in {HOME}/current/python/licenses.
 """
 
 
@@ -73,7 +74,6 @@ def build(target: Path) -> Path:
         control = _control(pushed, tree)
         _write(tree / "DEBIAN" / "md5sums", _sums(tree))
         _write(tree / "DEBIAN" / "control", control)
-        _write(tree / "DEBIAN" / "triggers", "interest-noawait /usr/bin/python3\n")
         _write(tree / "DEBIAN" / "conffiles", f"{OPTIONS}\n")
         for name in SCRIPTS:
             _write(tree / "DEBIAN" / name, _filled((HERE / name).read_text(), pushed), 0o755)
@@ -126,9 +126,6 @@ def _add_documents(tree: Path, pushed: Artefact) -> None:
 
 
 def _control(pushed: Artefact, tree: Path) -> str:
-    fitting = [minor for minor in PYTHONS if not pushed.unfit((3, minor))]
-    python = [f"python3 (>= 3.{fitting[0]})"]
-    python += [f"python3 (<< 3.{fitting[-1] + 1})"] if fitting[-1] != PYTHONS[-1] else []
     size = sum(each.stat().st_size for each in tree.rglob("*") if each.is_file() and not each.is_symlink())
     return f"""Package: raftcluster
 Version: {_version(pushed)}
@@ -136,7 +133,7 @@ Architecture: {_architecture()}
 Maintainer: {MAINTAINER}
 Section: mail
 Priority: optional
-Depends: {", ".join(python)}, python3-venv, passwd, libc6 (>= 2.{GLIBC}), libstdc++6
+Depends: passwd, libc6 (>= 2.{GLIBC}), libstdc++6
 Recommends: nftables
 Suggests: postfix
 Installed-Size: {size // 1024}
@@ -149,8 +146,8 @@ Description: shared greylist for mail servers, replicated objects for Python
  Python programs use the library raftcluster to replicate objects of their own.
  The library is installed in {HOME}/current/venv.
  .
- The package holds the program as wheels. The installation makes a virtual
- environment from these wheels, and needs no network.
+ The package holds the program as wheels, and its own Python. The installation
+ makes a virtual environment from these, and needs no network.
 """
 
 

@@ -5,18 +5,18 @@
 # `podman build` takes the same arguments, and needs `--format docker` to keep the health check.
 # docs/cluster/containers.md says how to run the image.
 
-# Any base with apt will do if its package python3 is 3.11 or later.
-ARG BASE=docker.io/library/debian:12-slim
+# Any base with apt will do if its python3 is 3.14 or later, and comes with its headers.
+ARG BASE=docker.io/library/python:3.15-slim
 
 FROM ${BASE} AS runtime
 RUN apt-get update \
-    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends ca-certificates curl python3 tini \
+    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends ca-certificates curl tini \
     && rm -rf /var/lib/apt/lists/*
 
 FROM runtime AS build
 RUN apt-get update \
-    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends gcc libc6-dev python3-dev python3-venv
-RUN /usr/bin/python3 -m venv /usr/local/lib/raftcluster
+    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends gcc libc6-dev
+RUN python3 -m venv /usr/local/lib/raftcluster
 COPY . /src
 # The constraints are the versions of the libraries with which this checkout was tested.
 RUN /usr/local/lib/raftcluster/bin/pip install --no-cache-dir --constraint /src/constraints.txt \

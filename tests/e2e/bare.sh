@@ -1,9 +1,10 @@
 #!/bin/sh
 # The proof that a checkout is all one needs: bare.sh ['VERB ARGUMENTS'...], by default demo and test.
 #
-# Two chroots of a Debian 12 with nothing but its essential packages. In one, root runs the verbs. In the other an
-# ordinary user tries, is told the one line to have run as root (exit 3), root runs exactly that line, and the user runs
-# the verbs. From this host the chroots get what leads to its package sources: apt and pip configuration, certificates.
+# Two chroots of a Debian 12 with nothing but its essential packages, and the interpreter $PYTHON. In one, root runs the
+# verbs. In the other an ordinary user tries, is told the one line to have run as root (exit 3), root runs exactly that
+# line, and the user runs the verbs. From this host the chroots get what leads to its package sources: apt and pip
+# configuration, certificates.
 set -eu
 [ $# -gt 0 ] || set -- demo test
 checkout=$(cd "$(dirname "$0")/../.." && pwd)
@@ -13,6 +14,7 @@ work=$(mktemp -d /var/tmp/raftcluster-bare.XXXXXX)
 trap 'rm -rf --one-file-system "$work"' EXIT
 trap 'exit 130' INT TERM
 user=1000
+: "${PYTHON:=python3}"
 
 say() { echo "bare: $*"; }
 fail() { say "$*"; exit 1; }
@@ -20,7 +22,7 @@ fail() { say "$*"; exit 1; }
 inside() { # CHROOT UID COMMAND: in its own mount and process namespace, with an empty environment
     chroot=$work/$1 uid=$2 command=$3
     [ "$uid" = 0 ] && home=/root || home=/home/guest
-    set -- env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin "HOME=$home"
+    set -- env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "HOME=$home"
     while IFS= read -r setting; do
         set -- "$@" "$setting"
     done <"$work/environment"
@@ -40,6 +42,7 @@ say "a Debian 12 with nothing"
 debootstrap --variant=minbase bookworm "$work/base" "$(mirror)" >"$work/log" 2>&1 || fail "$(tail -n 1 "$work/log")"
 [ ! -d /etc/apt ] || rm -rf "$work/base/etc/apt"
 copy_package_settings "$work/base"
+copy_python "$work/base"
 package_variables >"$work/environment"
 copy_project "$checkout" "$work/base/root/project"
 chroot "$work/base" useradd --uid $user --create-home guest
@@ -59,7 +62,7 @@ step() { # CHROOT UID COMMAND
 
 code=0
 line=$(inside user $user './run test' 2>"$work/log") || code=$?
-[ "$code" = 3 ] || { cat "$work/log"; fail "./run test without python3-venv: exit $code instead of 3"; }
+[ "$code" = 3 ] || { cat "$work/log"; fail "./run test without its packages: exit $code instead of 3"; }
 case $line in
     *"
 "*) fail "more than one line: $line" ;;

@@ -106,6 +106,16 @@ def artefact(make_once: MakeOnce) -> Path:
 
 
 @pytest.fixture(scope="session")
+def package(make_once: MakeOnce) -> Path:
+    """The Debian package at $RAFTCLUSTER_PACKAGE, or else one that is built from this checkout."""
+    if given := os.environ.get("RAFTCLUSTER_PACKAGE"):
+        return Path(given)
+    command = [sys.executable, checkout.ROOT / "debian/build.py"]
+    (file,) = make_once("package", lambda folder: subprocess.run([*command, folder], check=True)).glob("*.deb")
+    return file
+
+
+@pytest.fixture(scope="session")
 def installed(make_once: MakeOnce) -> Callable[[str], Path]:
     """Give the folder of a release, which all workers share and no test may change. It is thus compiled only once."""
     return lambda release: make_once(f"release-{release}", partial(install, release))

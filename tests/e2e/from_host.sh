@@ -19,6 +19,12 @@ package_variables() { # prints the environment variables that do the same
     env | grep -Ei '^(https?_proxy|no_proxy|all_proxy|pip_[a-z_]+|ssl_cert_file|requests_ca_bundle)=' || :
 }
 
+copy_python() { # ROOT: installs the tests' interpreter $PYTHON there, because Debian's is too old
+    mkdir -p "$1/opt" "$1/usr/local/bin"
+    cp -a "$("$PYTHON" -c 'import sys; print(sys.base_prefix)')/." "$1/opt/python"
+    for name in python3 python3.15; do ln -s /opt/python/bin/python3 "$1/usr/local/bin/$name"; done
+}
+
 copy_project() { # CHECKOUT FOLDER: copies $COMMIT, by default HEAD; outside a clone, the files that are there
     mkdir -p "$2"
     if [ -n "${COMMIT-}" ] || git -C "$1" rev-parse HEAD >/dev/null 2>&1; then

@@ -1,11 +1,18 @@
-"""Checks of an installed program that apply to every installation method."""
+"""Checks of an installed program that apply to every installation method, and the installable files of a release."""
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
 
 from tests.e2e.machines import Machine
+from tests.released.releases import extract
 
 EVERYTHING = """
 import importlib, pkgutil, raftcluster, re2, rich, spftrace, webencodings, dns.resolver
@@ -22,6 +29,38 @@ client_name=out.example.net\\n' >&3
 printf 'sender=%s@example.net\\nrecipient=%s@example.test\\n\\n' "$RANDOM" "$0" >&3
 head -n 1 <&3
 """
+
+
+@dataclass(frozen=True)
+class BuiltRelease:
+    """The files that `build_release` has made in `folder`."""
+
+    folder: Path
+
+    @property
+    def command(self) -> Path:
+        return self.folder / "venv/bin/raftcluster"
+
+    @property
+    def package(self) -> Path:
+        return next(self.folder.glob("*.deb"))
+
+    @property
+    def artefact(self) -> Path:
+        return next(self.folder.glob("unpacked/usr/lib/raftcluster/releases/*"))
+
+
+def build_release(release: str, folder: Path) -> BuiltRelease:
+    """Install a release with the libraries of its time, and let it build its Debian package, which has its artefact."""
+    (folder / "source").mkdir(parents=True)
+    extract(release, folder / "source")
+    run = partial(subprocess.run, check=True, cwd=folder, env=os.environ | {"CFLAGS": "-O0", "PYTHONPATH": ""})
+    run([sys.executable, "-m", "venv", "venv"])
+    run(["venv/bin/pip", "install", "--quiet", "--constraint=source/constraints.txt", "./source[cli,quarantine,web]"])
+    run([folder / "venv/bin/python", "source/debian/build.py", folder])
+    built = BuiltRelease(folder)
+    run(["dpkg-deb", "--extract", built.package, "unpacked"])
+    return built
 
 
 def check_libraries(machine: Machine, prefix: str) -> None:

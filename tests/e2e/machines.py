@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Final
+from typing import Final, Literal
 
 import psutil
 
@@ -71,10 +71,9 @@ exec unshare -C sh -c 'mount -t cgroup2 none "$0/sys/fs/cgroup" && exec chroot "
 PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-def debian(suite: str, *, minimal: bool = False) -> str:
-    """The root of a small Debian, for `Machine`, or a minimal one for a container. The first call takes minutes."""
-    arguments = [suite, "minimal"] if minimal else [suite]
-    return subprocess.check_output(["sh", ROOT / "tests/e2e/root.sh", *arguments], text=True).strip()
+def debian(suite: str, variant: Literal["bare", "minimal", "python"] = "bare") -> str:
+    """The root of a small Debian, as root.sh describes it. The first call takes minutes."""
+    return subprocess.check_output(["sh", ROOT / "tests/e2e/root.sh", suite, variant], text=True).strip()
 
 
 class Machine:

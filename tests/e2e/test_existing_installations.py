@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
@@ -23,20 +22,12 @@ from tests.support.helpers import eventually
 pytestmark = [pytest.mark.nightly(part="setups"), pytest.mark.timeout(900)]
 
 BY_PIP = """
-python3 -m venv /usr/local/lib/raftcluster
+"$1" -m venv /usr/local/lib/raftcluster
 /usr/local/lib/raftcluster/bin/pip install --no-index --find-links "$0/wheels" raftcluster
 ln -s /usr/local/lib/raftcluster/bin/raftcluster /usr/local/bin/
 useradd --system --user-group raftcluster
 install -d -o raftcluster -g raftcluster /var/lib/raftcluster-files
 """
-
-
-@pytest.fixture(scope="module")
-def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("package")
-    subprocess.run([sys.executable, ROOT / "debian/build.py", folder], check=True)
-    (file,) = folder.glob("*.deb")
-    return file
 
 
 def options(artefact: Path) -> list[str]:
@@ -57,7 +48,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         without_systemd, packaged, by_pip = site.machines
         install_package(without_systemd, package)
         install_package(packaged, package)
-        by_pip.output_of("sh", "-ec", BY_PIP, str(artefact), timeout=600)
+        by_pip.output_of("sh", "-ec", BY_PIP, str(artefact), sys.executable, timeout=600)
         by_pip.write(UNIT, unit_file.text())
         by_pip.write(OPTIONS, "RAFTCLUSTER_NAMESERVERS=none\n")
         setup = ["setup", *options(artefact), "--name", "mail", "--policy", "inet:0.0.0.0:10023", *site.names]

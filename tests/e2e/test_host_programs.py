@@ -1,14 +1,12 @@
-"""A worker greylists inside uWSGI, gunicorn and pymilter, as they come from their packages."""
+"""A worker greylists inside uWSGI, gunicorn and pymilter, as pip installs them."""
 
 from __future__ import annotations
 
 import json
 import os
 import smtplib
-import subprocess
 import sys
 import threading
-import tomllib
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -29,7 +27,6 @@ from tests.support.helpers import SEED, eventually
 from tests.support.served import SECONDS, Served, ServedCluster, retried
 from tests.support.varied_mail import varied_mail
 
-DEBIAN_PYTHON = "/usr/bin/python3"
 PORT = 8000
 PROCESSES = 2
 CONNECTIONS = 100
@@ -42,7 +39,10 @@ smtpd_hard_error_limit = 20
 smtpd_timeout = 300s
 """
 """The last two lines are Postfix's usual values, which it would lower when all its servers are busy."""
-UWSGI = f"uwsgi_python3 --http-socket 127.0.0.1:{PORT} --processes {PROCESSES} --module web_app".split()
+UWSGI = [
+    str(Path(sys.executable).with_name("pyuwsgi")),  # Unlike the project `uwsgi`, it needs no libpython.
+    *f"--http-socket 127.0.0.1:{PORT} --processes {PROCESSES} --module web_app".split(),
+]
 GUNICORN = [sys.executable, *f"-m gunicorn --bind 127.0.0.1:{PORT} --workers {PROCESSES} web_app".split()]
 WEB_SERVERS = {
     "uwsgi": UWSGI,
@@ -61,17 +61,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         yield only
 
 
-@pytest.fixture(scope="module")
-def debian_packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The library's dependencies for Debian's Python, which uWSGI and pymilter use. That of the tests may be newer."""
-    folder = tmp_path_factory.mktemp("packages")
-    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    options = ["--quiet", f"--target={folder}", f"--constraint={ROOT / 'constraints.txt'}"]
-    command = [sys.executable, "-m", "pip", "--python", DEBIAN_PYTHON, "install", *options, *dependencies]
-    subprocess.run(command, check=True)
-    return folder
-
-
 @pytest.fixture
 def host() -> Iterator[Hosts]:
     """One host, whose end is that of all processes that a server has forked there."""
@@ -80,9 +69,9 @@ def host() -> Iterator[Hosts]:
 
 
 @contextmanager
-def serving(host: Hosts, command: list[str], node: Served, folder: Path, debian_packages: Path) -> Iterator[Child]:
+def serving(host: Hosts, command: list[str], node: Served, folder: Path) -> Iterator[Child]:
     """Run a program that listens at `PORT`."""
-    packages = f"{PROGRAMS}:{ROOT}" if command[0] == sys.executable else f"{PROGRAMS}:{ROOT}:{debian_packages}"
+    packages = f"{PROGRAMS}:{ROOT}"
     environment = {**os.environ, "HOME": str(folder), "PYTHONPATH": packages, "WORKER_SOCKET": str(socket_of(node))}
     child = Child("the server", host.command(1, command), folder / "server.log", env=environment)
     try:
@@ -97,9 +86,7 @@ def set_delay(node: Served, seconds: int) -> None:
 
 
 @pytest.mark.parametrize("server", WEB_SERVERS)
-def test_every_web_server_process_can_greylist_mail(
-    server: str, node: Served, host: Hosts, tmp_path: Path, debian_packages: Path
-) -> None:
+def test_every_web_server_process_can_greylist_mail(server: str, node: Served, host: Hosts, tmp_path: Path) -> None:
     set_delay(node, 3600)
     mails = varied_mail((SEED, server))
     deferred: list[dict[str, Any]] = []
@@ -113,7 +100,7 @@ def test_every_web_server_process_can_greylist_mail(
             return response.read().decode()
 
     with (
-        serving(host, WEB_SERVERS[server], node, tmp_path, debian_packages) as child,
+        serving(host, WEB_SERVERS[server], node, tmp_path) as child,
         ThreadPoolExecutor(PROCESSES) as clients,
     ):
 
@@ -129,13 +116,13 @@ def test_every_web_server_process_can_greylist_mail(
 
 
 def test_threaded_milter_greylists_mail_on_100_concurrent_postfix_connections(
-    node: Served, host: Hosts, system_log: postfix.SystemLog, tmp_path: Path, debian_packages: Path
+    node: Served, host: Hosts, system_log: postfix.SystemLog, tmp_path: Path
 ) -> None:
     mails = list(islice(varied_mail((SEED, "milter")), CONNECTIONS))
-    program = [DEBIAN_PYTHON, PROGRAMS / "threaded_milter.py", socket_of(node), PORT]
+    program = [sys.executable, PROGRAMS / "threaded_milter.py", socket_of(node), PORT]
     all_connected = threading.Barrier(CONNECTIONS, timeout=SECONDS)
     with ExitStack() as running:
-        milter = running.enter_context(serving(host, [*map(str, program)], node, tmp_path, debian_packages))
+        milter = running.enter_context(serving(host, [*map(str, program)], node, tmp_path))
         running.enter_context(closing(postfix.Postfix(host, 1, system_log, "permit", main=MAIN_CF))).start()
         clients = running.enter_context(ThreadPoolExecutor(CONNECTIONS))
 

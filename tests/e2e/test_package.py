@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 from pathlib import Path
@@ -23,7 +22,6 @@ from tests.e2e.installed import (
 from tests.e2e.machines import Machine, debian
 from tests.support import checkout
 from tests.support.helpers import eventually
-from tests.support.made_once import MakeOnce
 from tests.support.markdown_links import dead_links
 
 pytestmark = pytest.mark.nightly(part="setups")
@@ -36,16 +34,6 @@ find /etc /usr /opt /var/lib -xdev \( -path /var/lib/dpkg -o -name __pycache__ -
 cat /etc/passwd /etc/group
 nft list tables
 """
-
-
-@pytest.fixture
-def package(make_once: MakeOnce) -> Path:
-    """The package at $RAFTCLUSTER_PACKAGE, or else one that is built from this checkout."""
-    if given := os.environ.get("RAFTCLUSTER_PACKAGE"):
-        return Path(given)
-    folder = make_once("package", lambda folder: subprocess.run([checkout.ROOT / "run", "deb", folder], check=True))
-    (file,) = folder.glob("*.deb")
-    return file
 
 
 @pytest.fixture
@@ -99,6 +87,7 @@ def test_package_can_be_installed_upgraded_and_purged(suite: str, package: Path,
             run("dpkg -i /root/package.deb")
             return unit_property(machine, "UnitFileState"), unit_property(machine, "ActiveState")
 
+        run("! command -v python3")
         machine.copy(package, "/root/package.deb")
         before = set(run(FILES).splitlines())
         assert install() == ("enabled", "inactive"), "without a node nothing starts"
@@ -128,11 +117,7 @@ def test_package_can_be_installed_upgraded_and_purged(suite: str, package: Path,
         assert install() == ("disabled", "inactive")
         run("systemctl enable raftcluster; systemctl mask raftcluster")
         assert install() == ("masked", "inactive")
-        run("systemctl unmask raftcluster")
-
-        # Another version of Python gets another environment.
-        run(f"echo cpython-310 >{HOME}/current/installed; rm -r {HOME}/current/venv/lib")
-        run("dpkg-trigger --no-await /usr/bin/python3; dpkg --triggers-only --pending")
+        run("systemctl unmask raftcluster; systemctl start raftcluster")
         assert unit_property(machine, "ActiveState") == "active"
 
         run(f"dpkg --remove raftcluster; test -f /var/lib/raftcluster/node.json; test ! -e {HOME}")

@@ -88,11 +88,13 @@ def show(found: dict[tuple[str, str], dict[str, str]]) -> None:
 def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(site: PreflightMachines) -> None:
     _, two, three, four = site.machines.values()
     hosts = ("mx2.test", "mx3.test", "mx4.test")
+    two.output_of("sh", "-c", "rm -rf /usr/bin/python3* /usr/local/bin/python3*")  # Like a minimal Debian.
+    three.output_of("sh", "-c", 'rm /usr/bin/perl; ln -sf "$0" /usr/bin/python3', sys.executable)  # Like Red Hat.
     code, report, said = site.command("preflight", *hosts)
     assert failed(report) == {}, said
     assert code == 0
     assert {each["outcome"] for each in report["rows"]} == {"passed"}
-    assert len(report["rows"]) == 3 * 13
+    assert len(report["rows"]) == 3 * 12
 
     # Something is wrong with each of them.
     assert two.run("nft", FIREWALL).returncode == 0
@@ -100,7 +102,7 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     clock = f"LD_PRELOAD={fake_clock.preload()}\nFAKETIME=+90s\nFAKETIME_DONT_FAKE_MONOTONIC=1\n"
     three.write("/root/.ssh/environment", clock)
     three.output_of("mount", "-t", "tmpfs", "tmpfs", "/var/lib")
-    four.output_of("sh", "-c", "rm -rf /usr/bin/python3* /usr/local/bin/python3*")
+    four.output_of("rm", "/usr/bin/gzip")
     four.output_of("rm", "/root/.ssh/authorized_keys")
     code, report, said = site.command("preflight", *hosts)
     assert code == 16
@@ -130,14 +132,14 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     )
     entry = found["mx2.test", "it reaches others' ports"]["remedy"]
     assert entry == "echo '10.77.0.3 mx3.test' >> /etc/hosts"
-    two.output_of("sh", "-c", entry)
+    two.output_of("sh", "-c", f"{entry}; echo '10.77.0.4 mx4.test' >> /etc/hosts")
     three.output_of("umount", "/var/lib")
     three.output_of("rm", "/root/.ssh/environment")
     code, report, said = site.command("preflight", "root@mx2.test", "mx3.test", "mx4.test", user="admin")
     found = failed(report)
     show(found)
-    assert set(found) == {("mx3.test", "privilege"), ("mx4.test", "privilege"), ("mx4.test", "Python")}, said
-    assert found["mx4.test", "Python"]["remedy"] == "apt-get install -y python3 python3-venv"
+    assert set(found) == {("mx3.test", "privilege"), ("mx4.test", "privilege"), ("mx4.test", "tools")}, said
+    assert found["mx4.test", "tools"]["remedy"] == "apt-get install -y gzip"
     three.output_of("sh", "-c", found["mx3.test", "privilege"]["remedy"])
 
     # The key may be an agent's: the file is nowhere but there.

@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -107,6 +108,7 @@ class Reader:
 
     def here(self, text: str, number: int) -> str:
         for printed, used in (
+            ("python3.15", sys.executable),
             ("/usr/local/lib/raftcluster", self.folder / f"venv{number}"),
             ("/usr/local/bin", self.folder / f"bin{number}"),
             ("/usr/src/raftcluster", self.folder / "source"),

@@ -3,26 +3,26 @@
 from __future__ import annotations
 
 import json
-import shutil
-import subprocess
 import sys
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
-from raftcluster.hosts.installation.artefact import seal
 from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.internal.old_releases import UPGRADE_REMEDY
 from raftcluster.internal.version import VERSION
-from tests.e2e.machines import Machine
+from tests.e2e.installed import BuiltRelease, build_release, unit_property
+from tests.e2e.machines import Machine, debian
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, SshSite, bare, changed, traces
-from tests.released.releases import extract
+from tests.released.releases import NEWEST
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
+from tests.support.made_once import MakeOnce
 
 pytestmark = pytest.mark.nightly(part="setups")
 
@@ -32,6 +32,9 @@ POLICY_PORT = 10023
 DELAY_SECONDS = 3
 PER_SECOND = 60.0
 FILES_OF_A_JOINER = 5
+ON_PATH = ("env", f"PATH={PREFIX}/bin:/usr/bin", "raftcluster")
+DEBIAN_PYTHON = "/usr/bin/python3.11\n"
+BROKEN_SERVE = 'assert "serve" not in __import__("sys").argv\n\n\ndef run('
 SSH_CONFIG = f"""
 Host First
     HostName 10.77.0.1
@@ -258,12 +261,22 @@ class Upgrade(NamedTuple):
 
 def upgrade_under_traffic(site: SshSite, newer: Path) -> Upgrade:
     """Upgrade all hosts to the artefact `newer`, while strangers ask at their policy servers."""
+
+    def push() -> str:
+        code, told, said = site.command("push", *key_login_options(newer, "--upgrade", *site.names))
+        assert code == 0, (told, said)
+        return said
+
+    return under_traffic(site, push)
+
+
+def under_traffic(site: SshSite, upgrade: Callable[[], str]) -> Upgrade:
     plan = [[f"inet:{each.address}:{POLICY_PORT}" for each in site.machines], DELAY_SECONDS, PER_SECOND, SEED]
     words = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.e2e.traffic", json.dumps(plan)]
     traffic = Child("traffic", site.admin.command(words), site.folder / "traffic.log", pipes=True)
     try:
         assert traffic.line(60.0) == "begun"
-        code, told, said = site.command("push", *key_login_options(newer, "--upgrade", *site.names))
+        said = upgrade()
         print(said)
         traffic.tell("end")
         answers, wrong, moved = json.loads(traffic.line(60.0))
@@ -272,7 +285,6 @@ def upgrade_under_traffic(site: SshSite, newer: Path) -> Upgrade:
     print(
         f"seed {SEED}: {sum(answers.values())} requests, {answers}, {len(wrong)} wrong; {moved} went to the next node"
     )
-    assert code == 0, (told, said)
     return Upgrade(said, answers, wrong, moved)
 
 
@@ -348,25 +360,13 @@ def running(site: SshSite, number: int) -> str:
     return site.machines[number].output_of("readlink", f"{PREFIX}/current").strip().removeprefix("releases/")
 
 
-def artefact_of(release: str, artefact: Path, folder: Path) -> Path:
-    """Return a wheelhouse of the release, with the dependencies that `artefact` has."""
-    source, wheelhouse = folder / "source", folder / release
-    source.mkdir()
-    extract(release, source)
-    shutil.copytree(artefact, wheelhouse, ignore=shutil.ignore_patterns("raftcluster-*.whl"))
-    options = ["--quiet", "--no-deps", "--no-build-isolation", f"--wheel-dir={wheelhouse / 'wheels'}"]
-    subprocess.run([sys.executable, "-m", "pip", "wheel", *options, source], check=True)
-    seal(wheelhouse)
-    return wheelhouse
-
-
 @pytest.mark.timeout(900)
-def test_hosts_older_than_1_0_are_upgraded_only_once_all_are_stopped(tmp_path: Path, artefact: Path) -> None:
-    old = artefact_of("0.9.1", artefact, tmp_path)
-    with bare(tmp_path, 3, 3) as site:
+def test_hosts_older_than_2_0_are_upgraded_only_once_all_are_stopped(tmp_path: Path, artefact: Path) -> None:
+    old = build_release("1.0.0", tmp_path / "old")
+    with bare(tmp_path, 3, 3, roots=[debian("bookworm", "python")] * 3) as site:
         *members, spare = site.names
-        code, told, said = site.command("setup", *key_login_options(old, "--name", "mail", *members))
-        assert code == 0, (told, said)
+        setup = site.words("setup", *key_login_options(old.artefact, "--name", "mail", *members))
+        site.admin.output_of(str(old.command), *setup[1:], timeout=600)
 
         def releases() -> list[str]:
             return [each.run("ls", f"{PREFIX}/releases").stdout for each in site.machines]
@@ -391,3 +391,88 @@ def test_hosts_older_than_1_0_are_upgraded_only_once_all_are_stopped(tmp_path: P
         code, told, said = site.command("push", *key_login_options(artefact, "--upgrade", *members))
         assert code == 0, (told, said)
         eventually(lambda: [each["version"] for each in site.status()["members"]] == [VERSION] * 2)
+
+
+@pytest.fixture(scope="module")
+def released(make_once: MakeOnce) -> BuiltRelease:
+    return BuiltRelease(make_once("built-release", partial(build_release, NEWEST)))
+
+
+def assert_upgraded(site: SshSite, upgrade: Upgrade) -> None:
+    """All nodes run on the Python that came with them, have equal tables, and have answered all mail correctly."""
+    assert (upgrade.wrong, upgrade.answers["passed"] > 0, upgrade.moved >= 3) == ([], True, True), upgrade
+    for machine in site.machines:
+        eventually(partial(is_member_of_version, machine, VERSION), what=f"{machine.name} is upgraded")
+        interpreter = machine.output_of("readlink", f"/proc/{unit_property(machine, 'MainPID')}/exe")
+        assert interpreter.endswith("/python/bin/python3\n")
+    print(site.machines[0].output_of(*ON_PATH, "verify", timeout=120))
+
+
+def is_member_of_version(machine: Machine, version: str) -> bool:
+    """Return whether the node runs this version, and is linked with two other voters."""
+    done = machine.run(*ON_PATH, "status", "--json")
+    if done.returncode != 0:
+        return False
+    status = json.loads(done.stdout)
+    (own,) = (each for each in status["members"] if each["name"] == status["name"])
+    is_whole = len(status["voters"]) == 3 and all(each["linked"] for each in status["members"])
+    return own["version"] == version and bool(status["leader"]) and is_whole
+
+
+def set_up_released(site: SshSite, released: BuiltRelease) -> None:
+    """Form the cluster with the release's own command, on Debian's Python."""
+    options = key_login_options(released.artefact, "--name", "mail", "--policy", f"inet:0.0.0.0:{POLICY_PORT}")
+    site.admin.output_of(str(released.command), *site.words("setup", *options, *site.names)[1:], timeout=600)
+    wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=defer", "auto_allow=0"]
+    site.machines[0].output_of(*ON_PATH, "greylist", "settings", *wanted)
+    for machine in site.machines:
+        assert machine.output_of("readlink", f"/proc/{unit_property(machine, 'MainPID')}/exe") == DEBIAN_PYTHON
+
+
+@pytest.mark.timeout(1200)
+def test_push_upgrades_the_newest_release_under_mail(tmp_path: Path, artefact: Path, released: BuiltRelease) -> None:
+    with bare(tmp_path, 3, 3, systemd=3, roots=[debian("bookworm", "python")] * 3) as site:
+        set_up_released(site, released)
+        first = site.machines[0]
+
+        def push(folder: Path) -> tuple[int, dict[str, Any], str]:
+            return site.command("push", *key_login_options(folder, "--upgrade", site.names[0]))
+
+        # A node that does not start goes back to Debian's Python, and so does one that the operator takes back.
+        broken = changed(artefact, tmp_path / "broken", "raftcluster/cli/entry.py", "def run(", BROKEN_SERVE)
+        code, told, said = push(broken)
+        assert (code, told["hosts"][0]["undone"]) == (17, True), said
+        eventually(partial(is_member_of_version, first, NEWEST), what="mx1 is rolled back")
+        for folder, version in ((artefact, VERSION), (released.artefact, NEWEST)):
+            code, _, said = push(folder)
+            assert code == 0, said
+            assert is_member_of_version(first, version)
+
+        assert_upgraded(site, upgrade_under_traffic(site, artefact))
+
+
+@pytest.mark.timeout(1200)
+def test_package_upgrades_the_newest_release_under_mail(tmp_path: Path, package: Path, released: BuiltRelease) -> None:
+    with bare(tmp_path, 3, 3, systemd=3, roots=[debian("bookworm", "python")] * 3) as site:
+
+        def install(machine: Machine, file: Path) -> str:
+            machine.copy(file, "/root/package.deb")
+            return machine.output_of("dpkg", "--force-confold", "--install", "/root/package.deb", timeout=600)
+
+        def upgrade_each() -> str:
+            said = ""
+            for machine in site.machines:
+                said += install(machine, package)
+                eventually(partial(is_member_of_version, machine, VERSION), what=f"{machine.name} is back")
+            return said
+
+        for machine in site.machines:
+            install(machine, released.package)
+        set_up_released(site, released)
+        assert_upgraded(site, under_traffic(site, upgrade_each))
+
+        # Nothing needs Debian's Python any more.
+        first = site.machines[0]
+        assert len(first.output_of("ls", "/usr/lib/raftcluster/releases").split()) == 1
+        first.output_of("sh", "-ec", "dpkg --purge python3-venv python3 python3-minimal; systemctl restart raftcluster")
+        eventually(partial(is_member_of_version, first, VERSION), what="mx1 has started again")

@@ -6,7 +6,7 @@ import json
 import socket
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 import pytest
@@ -15,7 +15,7 @@ from raftcluster.hosts.discovery.candidate import Candidate, Reach
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost, check
 from raftcluster.hosts.preflight import checks
 from raftcluster.hosts.preflight.checks import FREE_BYTES, Check, CheckResult, Outcome, Report, examine, unreached_from
-from raftcluster.hosts.preflight.connectivity import PortHost, PortResults, connect_all
+from raftcluster.hosts.preflight.connectivity import PERL, PortHost, PortResults, connect_all
 from raftcluster.hosts.remote.facts import query
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, SshFailed
@@ -38,7 +38,7 @@ DROPPING = [
     {"metainfo": {"version": "1.0.6"}},
     {"chain": {"family": "inet", "table": "filter", "name": "input", "hook": "input", "policy": "drop"}},
 ]
-PYTHONS = f"{sys.executable} 3.11.2 "
+WITH_PERL = f"{FIT['commands']}\nperl"
 
 
 def candidate(name: str, address: str = "127.0.0.1", **more: object) -> Candidate:
@@ -46,7 +46,7 @@ def candidate(name: str, address: str = "127.0.0.1", **more: object) -> Candidat
 
 
 def examined(*shells: ScriptedShell, addresses: bool = True) -> Report:
-    """The report of scripted hosts. Without Python on them there are no port tests."""
+    """The report of scripted hosts. Without an interpreter on them there are no port tests."""
     by_name = {each.host: each for each in shells}
     found = [candidate(each.host, "127.0.0.1" if addresses else "") for each in shells]
     checked = check_candidates(found, by_name)
@@ -126,7 +126,7 @@ def test_ask_pass_option_is_suggested_only_if_a_password_would_help() -> None:
 
 
 def test_suitable_host_passes_preflight() -> None:
-    report = examined(fit(pythons=PYTHONS))
+    report = examined(fit(commands=WITH_PERL))
     alone = [each for each in report.rows if each.check not in (Check.INWARD, Check.OUTWARD)]
     assert {each.outcome for each in alone} == {Outcome.PASSED}
     assert [each.check for each in report.rows] == list(Check)
@@ -151,20 +151,6 @@ def test_suitable_host_passes_preflight() -> None:
         ),
         (Check.INSTALLED, {"node": '{"cluster": "lab"}'}, "the cluster lab", "raftcluster -C /d status"),
         (Check.INSTALLED, {"directory": "yes"}, "is partly initialized, but contains no node", "mv /d /d.old"),
-        (Check.PYTHON, {}, "3.11 or later is required, found none", "apt-get install -y python3 python3-venv"),
-        (Check.PYTHON, {"pythons": "/usr/bin/python3 3.9.2 "}, "found 3.9.2", "apt-get install"),
-        (
-            Check.PYTHON,
-            {"pythons": "/usr/bin/python3 3.11.2 no-ensurepip "},
-            "lacks ensurepip",
-            "apt-get install -y python3-venv",
-        ),
-        (
-            Check.PYTHON,
-            {"pythons": "/usr/bin/python3.11 3.11.2 no-pip", "commands": "dnf"},
-            "lacks pip",
-            "dnf install -y python3.11-pip-wheel",
-        ),
         (Check.TOOLS, {"lacks": "useradd\nflock", "commands": "apk"}, "useradd, flock", "apk add shadow util-linux"),
         (Check.TOOLS, {"lacks": "tar", "commands": "dnf"}, "tar", "dnf install -y tar"),
         (Check.DISK, {"disk": "/dev/vda 100 100 1000 99% /"}, "0.0 GiB free at /var/lib, 2 GiB", "du -xh"),
@@ -249,8 +235,14 @@ def test_preflight_requires_at_least_one_gib_of_free_disk_space() -> None:
     assert FREE_BYTES >= 1 * limits.GIB
 
 
-def party(name: str, port: int, *others: str, at: str = "127.0.0.1", closed: str = "") -> PortHost:
-    return PortHost(name, LocalShell(name), sys.executable, port, dict.fromkeys(others, at), closed)
+@pytest.fixture(params=[PERL, sys.executable], ids=["perl", "python"])
+def party(request: pytest.FixtureRequest) -> Callable[..., PortHost]:
+    """Make participants in the port tests, with each of the interpreters."""
+
+    def make(name: str, port: int, *others: str, at: str = "127.0.0.1", closed: str = "") -> PortHost:
+        return PortHost(name, LocalShell(name), request.param, port, dict.fromkeys(others, at), closed)
+
+    return make
 
 
 def reachability(meetings: PortResults) -> dict[str, Reach]:
@@ -265,7 +257,7 @@ def foreign() -> Iterator[int]:
 
 
 @pytest.mark.slow
-def test_port_check_reports_reachability_between_hosts(foreign: int) -> None:
+def test_port_check_reports_reachability_between_hosts(party, foreign: int) -> None:
     one, two, nowhere = free_ports(3)
     parties = [
         party("a", one, "b", "c", "d", "e"),
@@ -291,7 +283,7 @@ def test_port_check_reports_reachability_between_hosts(foreign: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["mx..example.org", f"{'x' * 64}.example.org"])
-def test_port_check_reports_an_invalid_hostname_as_unresolved(name: str) -> None:
+def test_port_check_reports_an_invalid_hostname_as_unresolved(party, name: str) -> None:
     """Python raises `UnicodeError` for such names."""
     one, two = free_ports(2)
     found = connect_all([party("a", one, "b"), party("b", two, "a", at=name)])
@@ -308,7 +300,7 @@ class Elsewhere(LocalShell):
 
 
 @pytest.mark.slow
-def test_port_check_detects_an_answer_from_the_wrong_host(foreign: int) -> None:
+def test_port_check_detects_an_answer_from_the_wrong_host(party, foreign: int) -> None:
     (port,) = free_ports(1)
     impostor = PortHost("b", Elsewhere("b"), sys.executable, foreign, {"a": "127.0.0.1"})
     ways = reachability(connect_all([party("a", port, "b"), impostor]))
@@ -316,7 +308,7 @@ def test_port_check_detects_an_answer_from_the_wrong_host(foreign: int) -> None:
 
 
 def test_port_check_fails_if_another_program_uses_the_port(foreign: int) -> None:
-    shell = LocalPorts("mx1", FIT | {"now": f"{time.time():.9f}", "pythons": PYTHONS})
+    shell = LocalPorts("mx1", FIT | {"now": f"{time.time():.9f}", "commands": WITH_PERL})
     checked = check([candidate("mx1", port=foreign)], lambda each: shell, None, directory="/d", product="p")
     report = examine(checked, lambda each: shell, None, login=Login(), directory="/d")
     found = row(report, Check.INWARD)
@@ -330,7 +322,7 @@ def test_port_taken_on_loopback_fails_only_the_check_of_its_own_host(foreign: in
     """The program may be a standalone node. It listens on 127.0.0.1, and so connections to 127.0.0.2 are refused."""
     (free,) = free_ports(1)
     found = [candidate("127.0.0.2", "127.0.0.2", port=foreign), candidate("127.0.0.3", "127.0.0.3", port=free)]
-    facts = FIT | {"now": f"{time.time():.9f}", "pythons": PYTHONS}
+    facts = FIT | {"now": f"{time.time():.9f}", "commands": WITH_PERL}
     shells = {each.name: LocalPorts(each.name, facts | {"machine": each.name}) for each in found}
     checked = check(found, lambda each: shells[each.name], None, directory="/d", product="p")
     report = examine(checked, lambda each: shells[each.name], None, login=Login(), directory="/d")
@@ -348,7 +340,8 @@ class LocalPorts(ScriptedShell):
         return LocalShell().start(words)
 
 
-def test_port_check_reports_an_error_if_the_listener_cannot_start() -> None:
+@pytest.mark.slow
+def test_port_check_reports_an_error_if_the_listener_cannot_start(party) -> None:
     (port,) = free_ports(1)
     broken = PortHost("b", LocalShell("b"), "/nowhere/python3", port, {"a": "127.0.0.1"})
     found = connect_all([party("a", port, "b"), broken])

@@ -19,7 +19,7 @@ from raftcluster.hosts.discovery.host_checks import CheckedHost, check
 from raftcluster.hosts.preflight.checks import Outcome, host_findings
 from raftcluster.hosts.remote import hostkeys
 from raftcluster.hosts.remote.envelope import OPENER, CommandEnvelope
-from raftcluster.hosts.remote.facts import SCRIPT, Python, enrolled_realm, parse, query, realm_of
+from raftcluster.hosts.remote.facts import SCRIPT, enrolled_realm, parse, query, realm_of
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, failure_of
@@ -180,18 +180,6 @@ def test_output_of_a_running_command_is_read_line_by_line() -> None:
 
 
 @pytest.mark.slow
-def test_probe_reports_every_python_because_an_artefact_may_not_fit_the_newest(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name, version in (("python3.15", "3.15.0"), ("python3.12", "3.12.1")):
-        (tmp_path / name).write_text(f"#!/bin/sh\necho $0 {version}\n")
-        (tmp_path / name).chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    pythons = query(LocalShell(), str(tmp_path / "node")).pythons
-    assert {each.version[:2] for each in pythons} >= {(3, 15), (3, 12)}
-
-
-@pytest.mark.slow
 def test_probe_reports_correct_facts_for_the_local_host(tmp_path: Path) -> None:
     directory = tmp_path / "it's" / "node"
     before = time.time()
@@ -205,7 +193,7 @@ def test_probe_reports_correct_facts_for_the_local_host(tmp_path: Path) -> None:
     assert facts.machine == (known.read_text().strip() if known.exists() else "")
     assert facts.clock_off is not None
     assert facts.clock_off[0] <= 0 <= facts.clock_off[1] < time.time() - before + 1
-    assert any(each.version[:2] >= (3, 11) for each in facts.pythons)
+    assert f"glibc 2.{facts.glibc}" == os.confstr("CS_GNU_LIBC_VERSION")
     assert (facts.node, facts.directory, facts.realm) == (None, "", "standalone")
     directory.mkdir(parents=True)
     (directory / "node.json").write_text('{"cluster_id": "c1",\n "name": "mx1"}\n')
@@ -275,22 +263,9 @@ def test_kerberos_realm_of_a_host_is_detected() -> None:
         realm_of(ScriptedShell("mx1", {"keytab": "unreadable"}))
 
 
-def test_installed_python_versions_are_parsed_from_probe_output() -> None:
-    text = (
-        "= hello\n\traftcluster-probe 1\n= pythons\n\t/usr/bin/python3 3.9.2 \n"
-        "\t/usr/bin/python3.12 3.12.1 no-ensurepip \n\tnonsense\n= end\n"
-    )
-    facts = parse(text, 0, 1)
-    assert facts is not None
-    assert facts.pythons == (
-        Python("/usr/bin/python3", (3, 9, 2), ()),
-        Python("/usr/bin/python3.12", (3, 12, 1), ("ensurepip",)),
-    )
-
-
 NAMES = [line.rpartition("tell ")[2] for line in SCRIPT.splitlines() if "| tell " in line and "tell()" not in line]
 ODD = (
-    *("1" * 5000, "nan", "1e999", "[" * 5000, "yes", "free", "  configured: x", "/x 3.99999999.1 "),
+    *("1" * 5000, "nan", "1e999", "[" * 5000, "yes", "free", "  configured: x", f"glibc 2.{'9' * 5000}"),
     *('{"nftables": [1, {}, {"chain": {}}]}', '{"nftables": [{"rule": 1}]}', '{"cluster_id": []}'),
     f"/dev/vda 1 1 {'9' * 5000} 1% /",
 )
@@ -298,7 +273,7 @@ VALUES = st.text(max_size=30) | st.sampled_from(ODD)
 
 
 def test_section_names_are_extracted_from_the_probe_script() -> None:
-    assert {"now", "nft", "pythons", "node", "keytab"} <= {name.split(";")[0].strip() for name in NAMES}
+    assert {"now", "nft", "glibc", "node", "keytab"} <= {name.split(";")[0].strip() for name in NAMES}
 
 
 @pytest.mark.slow

@@ -1,11 +1,11 @@
-"""The deployment artifact: a wheelhouse with this package and all its dependencies, identified by one hash.
+"""The deployment artifact: a wheelhouse with this package, its dependencies and Python, identified by one hash.
 
-    FOLDER/SHA256SUMS       for `sha256sum -c`; its own SHA-256 is the artifact's hash
+    FOLDER/SHA256SUMS               for `sha256sum -c`; its own SHA-256 is the artifact's hash
     FOLDER/wheels/*.whl
+    FOLDER/wheels/python-*.tar.gz   the interpreter, with the tags of a wheel in its name
 
-Equal hashes mean identical software: a host verifies the artifact's hash and the wheels' checksums before it runs
-anything from the artifact, and installs only from these files. A wheel with native code usually supports a single
-Python version, so a dependency with native code usually has one wheel for each of `PYTHONS`.
+Equal hashes mean identical software: a host verifies the artifact's hash and the files' checksums before it runs
+anything from the artifact, and installs only from these files.
 
 `artefact_build` makes an artifact.
 """
@@ -25,7 +25,7 @@ from typing import Final
 from raftcluster import native
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.limits import KIB, MIB
+from raftcluster.internal.limits import MIB
 from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.storage.directory import open_file
 
@@ -39,11 +39,9 @@ EPOCH: Final = "315532800"
 SUMS: Final = "SHA256SUMS"
 WHEELS: Final = "wheels"
 PACKAGE: Final = "raftcluster"
-EXTENSION_FILE: Final = f"{PACKAGE}/native/extension.abi3.so"
-"""The C extension in the wheel of raftcluster, under the only name that all supported Python versions look for."""
+PYTHON: Final = "python"
+"""The project name of the interpreter's archive."""
 NO_EXTENSION: Final = f"the artefact has no C extension: {native.COST}"
-PYTHONS: Final = ((3, 11), (3, 12), (3, 13), (3, 14), (3, 15))
-"""The Python versions supported on target hosts, regardless of which one builds the artifact."""
 GLIBC: Final = 28
 """Minor version of the oldest glibc supported on target hosts (that of Red Hat 8)."""
 USE_PREBUILT: Final = (
@@ -52,16 +50,13 @@ USE_PREBUILT: Final = (
 _REBUILD: Final = "build a new one in an empty folder: raftcluster artefact FOLDER"
 _NAME: Final = re.compile(
     r"(?P<project>[A-Za-z0-9._]+)-(?P<version>[A-Za-z0-9._+!]+)(-\d[^-]*)?-(?P<tag>[^-]+)-(?P<abi>[^-]+)"
-    r"-(?P<platform>[^-]+)\.whl"
+    r"-(?P<platform>[^-]+)\.(whl|tar\.gz)"
 )
-_LOWER_BOUND: Final = re.compile(rb"^Requires-Python:.*?(?:>=?|~=) *(\d{1,4})\.(\d{1,4})", re.MULTILINE)
-_MEMBER_BYTES: Final = 64 * KIB
-"""How much is read of a file in a wheel, which is enough for the header of its metadata."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wheel:
-    """One wheel file in an artifact."""
+    """One file in an artifact: a wheel, or the archive of the interpreter, whose project is `python`."""
 
     name: str
     sha256: str
@@ -76,26 +71,15 @@ class Wheel:
     def version(self) -> str:
         return _parse(self.name)["version"]
 
-    def fits(self, python: tuple[int, int]) -> bool:
-        """Return whether the wheel's tags allow this CPython version. The platform tag is not checked."""
-        parts = _parse(self.name)
-        for tag in parts["tag"].split("."):
-            if tag in (f"py{python[0]}", f"py{python[0]}{python[1]}", f"cp{python[0]}{python[1]}"):
-                return True
-            built = re.fullmatch(rf"cp{python[0]}(\d+)", tag)
-            if built is not None and "abi3" in parts["abi"].split(".") and int(built[1]) <= python[1]:
-                return True
-        return False
-
 
 @dataclass(frozen=True, slots=True)
 class Artefact:
-    """A verified wheelhouse: a directory with the wheels of raftcluster and all its dependencies."""
+    """A verified wheelhouse: a directory with the wheels of raftcluster and all its dependencies, and Python."""
 
     folder: Path
     """The directory that contains `SHA256SUMS` and `wheels`."""
     wheels: tuple[Wheel, ...]
-    """The wheels, sorted by their file names."""
+    """The wheels and the archive of the interpreter, sorted by their file names."""
 
     @property
     def sums(self) -> str:
@@ -122,37 +106,30 @@ class Artefact:
         """The total size of the wheels, in bytes."""
         return sum(each.size for each in self.wheels)
 
-    def unfit(self, python: tuple[int, int]) -> list[str]:
-        """Return the wheel file names of all projects that have no wheel for the given CPython version.
-
-        `python` is a version such as `(3, 11)`. An empty list means that this version can install the wheelhouse.
-        """
-        tagged = [each for each in self.wheels if each.fits(python)]
-        served = {each.project for each in tagged if oldest_python(self.file(each)) <= python}
-        return [each.name for each in self.wheels if each.project not in served]
-
     def file(self, wheel: Wheel) -> Path:
         """Return the path of one of the `wheels`."""
         return self.folder / WHEELS / wheel.name
 
 
-def oldest_python(wheel: Path) -> tuple[int, int]:
-    """Return the lower bound of a wheel's `Requires-Python`, which its tags need not reflect."""
-    bound = _LOWER_BOUND.search(_read_member(wheel, "*.dist-info/METADATA"))
-    return (int(bound[1]), int(bound[2])) if bound else (3, 0)
+def has_python(artefact: Artefact) -> bool:
+    """Return whether `artefact` carries its interpreter. Those of release 2.0 do not."""
+    return any(each.project == PYTHON for each in artefact.wheels)
 
 
 def has_extension(artefact: Artefact) -> bool:
     """Return whether hosts that install `artefact` get the C extension."""
-    return any(_read_member(artefact.file(each), EXTENSION_FILE) for each in artefact.wheels if each.project == PACKAGE)
+    (wheel,) = (each for each in artefact.wheels if each.project == PACKAGE)
+    with suppress(OSError, zipfile.BadZipFile), zipfile.ZipFile(artefact.file(wheel)) as archive:
+        return any(fnmatch(name, f"{PACKAGE}/native/extension.*.so") for name in archive.namelist())
+    return False  # The installation reports an unreadable wheel.
 
 
-def foreign_platform(artefact: Artefact, architecture: str, *, is_musl: bool) -> str:
-    """Return the platform tag of a library that has no wheel for such a host, or "" if every library has one."""
-    usable = re.compile(rf"any|(linux|{'musllinux' if is_musl else 'manylinux'}\w+)_{re.escape(architecture)}")
-    tags = [(each.project, tag) for each in artefact.wheels for tag in _parse(each.name)["platform"].split(".")]
-    served = {project for project, tag in tags if usable.fullmatch(tag)}
-    return next((tag for project, tag in tags if project not in served), "")
+def can_run(wheel: Wheel, architecture: str, *, is_musl: bool = False, glibc: int | None = None) -> bool:
+    """Return whether `wheel` is for such a host. `glibc` is the minor version of the host's glibc, if that is known."""
+    systems = r"musllinux\w+" if is_musl else r"manylinux(?:\d+|_2_(?P<glibc>\d+))"
+    usable = re.compile(rf"any|(?:linux|{systems})_{re.escape(architecture)}")
+    matches = filter(None, map(usable.fullmatch, _parse(wheel.name)["platform"].split(".")))
+    return any(glibc is None or int(each.groupdict().get("glibc") or 0) <= glibc for each in matches)
 
 
 def seal(folder: Path) -> Artefact:
@@ -226,22 +203,8 @@ def _content(file: Path, most: int) -> bytes:
             raise Refusal(error.message, subject=str(file), remedy=_REBUILD) from error
 
 
-def _read_member(wheel: Path, pattern: str) -> bytes:
-    """Return the beginning of the wheel's file that matches `pattern`, or nothing if there is none.
-
-    Nothing is also returned for an unreadable wheel, which the installation reports.
-    """
-    # Each compression method has its own errors, and zipfile raises yet others for an unknown method or for encryption.
-    with suppress(Exception), zipfile.ZipFile(wheel) as archive:
-        for name in archive.namelist():
-            if fnmatch(name, pattern):
-                with archive.open(name) as member:
-                    return member.read(_MEMBER_BYTES)
-    return b""
-
-
 def _parse(name: str) -> re.Match[str]:
     match = _NAME.fullmatch(name)
-    if match is None:
+    if match is None or name.endswith(".whl") == (match["project"] == PYTHON):
         raise Refusal(f"{name} is not a wheel", subject=name, remedy="remove it from the wheelhouse")
     return match

@@ -144,7 +144,7 @@ class Rollout:
             work.found = target.look(self.artefact)
             work.keeps_program = existing.keeps_program(work.found, self.artefact, upgrade=upgrade)
             if not work.keeps_program:
-                target.check(self.artefact)
+                target.check(self.artefact, work.found)
             work.left = plan(
                 work.found, self.artefact, target.place, enter=work.enter, upgrade=upgrade, host=target.name
             )

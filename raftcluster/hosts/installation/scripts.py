@@ -23,7 +23,6 @@ from raftcluster.hosts.installation.paths import (
     UNIT,
     USER,
 )
-from raftcluster.hosts.remote.facts import PIP_WHEELS
 from raftcluster.hosts.script_files import read_script
 
 HEAD: Final = read_script(
@@ -39,7 +38,7 @@ HEAD: Final = read_script(
 )
 LOOK: Final = read_script("look.sh", COMMAND=COMMAND, PACKAGE_COMMAND=PACKAGE_COMMAND, UNIT=UNIT, USER=USER)
 COPY: Final = read_script("copy.sh")
-ENVIRONMENT: Final = read_script("environment.sh", PIP_WHEELS=PIP_WHEELS)
+ENVIRONMENT: Final = read_script("environment.sh")
 ACCOUNT: Final = read_script("account.sh", FILES=FILES, USER=USER)
 SENDMAIL: Final = read_script("sendmail.sh", USER=USER).rstrip()
 INSTALL: Final = read_script("install.sh", ENVIRONMENT=ENVIRONMENT)

@@ -13,7 +13,7 @@ from typing import Any, Final
 from raftcluster.errors import MissingPrivilege, PushFailed, Refusal
 from raftcluster.hosts.addresses import canonical, is_address
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.artefact import SUMS, WHEELS, Artefact, foreign_platform
+from raftcluster.hosts.installation.artefact import SUMS, WHEELS, Artefact, can_run, has_python
 from raftcluster.hosts.installation.paths import RUN_NODE, HostPaths
 from raftcluster.hosts.remote.facts import HostFacts
 from raftcluster.hosts.remote.shell import Shell
@@ -63,6 +63,8 @@ class InstalledState:
     """The path of a `raftcluster` that no push has installed, and that is not adopted."""
     other_directory: str = ""
     """The data directory of a service that can be neither adopted nor replaced, because it is for another node."""
+    noexec: str = ""
+    """The mount point of the prefix, if no program may run from it."""
 
     @classmethod
     def parse(cls, text: str) -> InstalledState:
@@ -83,47 +85,42 @@ class TargetHost:
     facts: HostFacts
     place: HostPaths
 
-    def check(self, artefact: Artefact) -> str:
-        """Check that `artefact` can be installed on the host, and return the path of the Python to install it with.
-
-        Raises `Refusal` or `MissingPrivilege` if installation is impossible.
-        """
+    def check(self, artefact: Artefact, found: InstalledState) -> None:
+        """Raise `Refusal` or `MissingPrivilege` unless `artefact` can be installed on the host, and can run there."""
         self._check_root()
-        self._check_platform(artefact)
         if self.facts.lacks:
             raise Refusal(
                 f"{self.name} lacks {', '.join(self.facts.lacks)}, or has only BusyBox's",
                 subject=self.name,
                 remedy="see raftcluster preflight for the command that installs them",
             )
-        pythons = [each for each in self.facts.pythons if each.is_supported and not each.lacks]
-        if not pythons:
+        if found.installed and found.copied == artefact.hash:  # This is how a host returns to its release of 2.0.
+            return
+        if not has_python(artefact):
             raise Refusal(
-                f"{self.name} has no Python 3.11 or later that can create virtual environments",
+                f"{self.name} cannot install the artefact of version {artefact.version}, which has no Python",
                 subject=self.name,
-                remedy="see raftcluster preflight for the command that installs it",
+                remedy=f"build a new one (raftcluster artefact FOLDER), or push it with raftcluster {artefact.version}",
             )
-        for each in pythons:
-            if not artefact.unfit(each.version[:2]):
-                return each.path
-        version = ".".join(map(str, pythons[0].version[:2]))
-        raise Refusal(
-            f"{self.name} has Python {version}, which cannot install {artefact.unfit(pythons[0].version[:2])[0]}",
-            subject=self.name,
-            remedy=(
-                f"build the artefact with Python {version} (raftcluster artefact FOLDER) and give it with --artefact"
-            ),
-        )
+        self._check_platform(artefact)
+        if found.noexec:
+            raise Refusal(
+                f"{self.name} runs no program from {self.place.prefix}, because {found.noexec} is mounted noexec",
+                subject=self.name,
+                remedy=f"remove noexec from its line in /etc/fstab, and run: mount -o remount,exec {found.noexec}",
+            )
 
     def _check_platform(self, artefact: Artefact) -> None:
-        architecture = self.facts.architecture
-        if architecture and (other := foreign_platform(artefact, architecture, is_musl=self.facts.is_musl)):
-            platform = f"{architecture} with musl" if self.facts.is_musl else architecture
-            raise Refusal(
-                f"{self.name} is {platform}, but the artefact is for {other}",
-                subject=self.name,
-                remedy=f"build the artefact on {platform} (raftcluster artefact FOLDER) and give it with --artefact",
-            )
+        facts = self.facts
+        for each in artefact.wheels if facts.architecture else ():
+            if not can_run(each, facts.architecture, is_musl=facts.is_musl, glibc=facts.glibc):
+                library = " with musl" if facts.is_musl else f" with glibc 2.{facts.glibc}" if facts.glibc else ""
+                raise Refusal(
+                    f"{self.name} is {facts.architecture}{library}, which cannot run {each.name}",
+                    subject=self.name,
+                    remedy="install raftcluster with pip on such a machine, build the artefact there "
+                    "(raftcluster artefact FOLDER), and give it with --artefact",
+                )
 
     def _check_root(self) -> None:
         if not self.facts.root:
@@ -147,7 +144,7 @@ class TargetHost:
         self._run(scripts.COPY, artefact.id, [artefact.hash], packed(artefact))
 
     def install(self, artefact: Artefact) -> None:
-        self._run(scripts.INSTALL, artefact.id, [self.check(artefact)])
+        self._run(scripts.INSTALL, artefact.id)
 
     def arrange(self, artefact: Artefact, options: str) -> None:
         """Create the user, the data directory and the generated files.

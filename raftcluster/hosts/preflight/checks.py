@@ -23,8 +23,8 @@ from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.table import is_node_table
-from raftcluster.hosts.preflight.connectivity import WORKERS, PortHost, PortResults, connect_all
-from raftcluster.hosts.remote.facts import PYTHON, HostFacts
+from raftcluster.hosts.preflight.connectivity import PERL, WORKERS, PortHost, PortResults, connect_all
+from raftcluster.hosts.remote.facts import HostFacts
 from raftcluster.hosts.remote.shell import LocalShell, Shell
 from raftcluster.hosts.remote.ssh import OR_ASK_PASS, Failure, Login, SshFailed
 from raftcluster.internal import limits
@@ -33,7 +33,7 @@ from raftcluster.internal.system.volumes import unfit_storage
 from raftcluster.transport import sockets
 
 FREE_BYTES: Final = 2 * limits.GIB
-"""Minimum free disk space: enough for the software (about 150 MiB), the log, a million triplets and a snapshot."""
+"""Minimum free disk space: enough for the software (about 250 MiB), the log, a million triplets and a snapshot."""
 PROTECTED: Final = ("/boot", "/etc", "/home", "/root", "/tmp", "/usr", "/var/tmp")
 """The folders that the systemd unit hides from the node, or makes read-only."""
 _INSTALL: Final = {
@@ -60,7 +60,6 @@ class Check(StrEnum):
     PRIVILEGE = "privilege"
     REALM = "trust realm"
     INSTALLED = "existing installation"
-    PYTHON = "Python"
     TOOLS = "tools"
     DISK = "disk"
     CLOCK = "clock"
@@ -171,13 +170,13 @@ def unreached_from(
         PortHost(
             each.name,
             shell(each.candidate),
-            python,
+            interpreter,
             each.candidate.port,
             {member.name: each.candidate.target},
             "its node has the port" if each is member else "",
         )
         for each in (member, *hosts)
-        if (python := _any_python(each.facts))
+        if (interpreter := _interpreter(each.facts))
     ]
     reached = _excusing_leftover_tables(connect_all(participants), hosts).reached
     return {
@@ -246,7 +245,6 @@ def host_findings(host: CheckedHost, directory: str, checked: Checked) -> Iterat
     yield Check.PRIVILEGE, _privilege(facts)
     yield Check.REALM, _realm(host, facts, checked)
     yield Check.INSTALLED, _installed(facts, directory)
-    yield Check.PYTHON, _python(facts)
     yield Check.TOOLS, _tools(facts)
     yield Check.DISK, _disk(facts, directory)
     yield Check.CLOCK, _clock(facts, host.clock_off)
@@ -287,25 +285,11 @@ def _installed(facts: HostFacts, directory: str) -> Finding:
     return _passed(f"raftcluster {facts.version}, no node" if facts.version else "none")
 
 
-def _python(facts: HostFacts) -> Finding:
-    new = [each for each in facts.pythons if each.is_supported]
-    complete = next((each for each in new if not each.lacks), None)
-    if complete is not None:
-        return _passed(f"{'.'.join(map(str, complete.version))} at {complete.path}")
-    if new:
-        package = Path(new[0].path).name + ("-venv" if "apt-get" in facts.commands else "-pip-wheel")
-        return _failed(f"{new[0].path} lacks {', '.join(new[0].lacks)}", _install(facts, package))
-    needed = ".".join(map(str, PYTHON))
-    found = ", ".join(".".join(map(str, each.version)) for each in facts.pythons) or "none"
-    packages = "python3 python3-venv" if "apt-get" in facts.commands else f"python{needed}"
-    return _failed(f"{needed} or later is required, found {found}", _install(facts, packages))
-
-
 def _tools(facts: HostFacts) -> Finding:
     if not facts.lacks:
         return _passed("complete")
     accounts = "passwd" if "apt-get" in facts.commands else "shadow-utils" if "dnf" in facts.commands else "shadow"
-    known = {"useradd": accounts, "tar": "tar", "find": "findutils", "sha256sum": "coreutils"}
+    known = {"useradd": accounts, "tar": "tar", "gzip": "gzip", "find": "findutils", "sha256sum": "coreutils"}
     packages = " ".join(sorted({known.get(each, "util-linux") for each in facts.lacks}))
     return _failed(f"missing, or only BusyBox's: {', '.join(facts.lacks)}", _install(facts, packages))
 
@@ -429,16 +413,16 @@ def _install(facts: HostFacts, packages: str) -> str:
 def _port_hosts(
     hosts: Sequence[CheckedHost], shell: Callable[[Candidate], Shell], here: HostFacts | None, port: int
 ) -> list[PortHost]:
-    """Return the participants in the port tests: the hosts that have Python, plus the local host if it has a node.
+    """Return the participants in the port tests: the hosts that can run them, plus the local host if it has a node.
 
-    The list is empty if none of `hosts` has Python.
+    The list is empty if none of `hosts` can.
     """
-    able = [(each.name, each.candidate, python) for each in hosts if (python := _any_python(each.facts))]
+    able = [(each.name, each.candidate, interpreter) for each in hosts if (interpreter := _interpreter(each.facts))]
     own = here.host if here is not None else platform.node()
     names = [name for name, _, _ in able]
     found = [
-        PortHost(name, shell(candidate), python, candidate.port, dict.fromkeys([*names, own], candidate.target))
-        for name, candidate, python in able
+        PortHost(name, shell(candidate), interpreter, candidate.port, dict.fromkeys([*names, own], candidate.target))
+        for name, candidate, interpreter in able
     ]
     is_among_them = here is not None and any(each.facts and each.facts.identity == here.identity for each in hosts)
     node = here.node if here is not None else None
@@ -457,11 +441,9 @@ def _port_hosts(
     return found
 
 
-def _any_python(facts: HostFacts | None) -> str:
-    """Return the path of a Python for the port tests: preferably a supported one, else 3.8 or later, else ""."""
-    pythons = facts.pythons if facts is not None else ()
-    found = [each for each in pythons if each.is_supported] or [each for each in pythons if each.version >= (3, 8, 0)]
-    return found[0].path if found else ""
+def _interpreter(facts: HostFacts | None) -> str:
+    """Return the command that can run the port tests on a host, or "" if it has none."""
+    return next((each for each in (PERL, "python3") if facts is not None and each in facts.commands), "")
 
 
 def _port_findings(
@@ -475,8 +457,8 @@ def _port_findings(
     port = host.candidate.port
     inward = {caller: reach for (caller, other), reach in ports.reached.items() if other == name}
     outward = {other: reach for (caller, other), reach in ports.reached.items() if caller == name}
-    if not inward and not outward and not _any_python(host.facts):
-        untried = _unknown() if host.facts is None else _unknown("not tried: it needs Python")
+    if not inward and not outward and not _interpreter(host.facts):
+        untried = _unknown() if host.facts is None else _unknown("not tried: it needs perl or python3")
         return untried, untried
     if error := ports.errors.get(name):
         first = _failed(error, f"ss -ltnp 'sport = :{port}'")

@@ -4,13 +4,13 @@ An accepted connection proves little, because the address may belong to a differ
 a random token that it was given, and the connecting host verifies the token. If a node or another program already holds
 the port, we cannot listen there, and an accepted connection has to suffice.
 
-The scripts need only the Python standard library. A listener exits when its standard input closes, so no listener is
-left behind if the host that runs the preflight checks fails.
+The tests run before anything is installed, so they use what a minimal system has: Perl on Debian and Ubuntu, and Python
+on Red Hat. A listener exits when its standard input closes, so no listener is left behind if the host that runs the
+preflight checks fails.
 """
 
 from __future__ import annotations
 
-import json
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -25,7 +25,8 @@ CONNECT_SECONDS: Final = 3.0
 START_SECONDS: Final = 20.0
 """Timeout for logging in and starting an interpreter."""
 WORKERS: Final = 16
-LISTEN: Final = """
+PERL: Final = "perl"
+_PYTHON_LISTEN: Final = """
 import socket, sys, threading
 port, token = int(sys.argv[1]), sys.argv[2].encode()
 try:
@@ -48,9 +49,9 @@ threading.Thread(target=serve, daemon=True).start()
 print("listening", flush=True)
 sys.stdin.read()
 """
-CONNECT: Final = """
-import errno, json, socket, sys, threading
-seconds, found = float(sys.argv[1]), {}
+_PYTHON_CONNECT: Final = """
+import errno, socket, sys, threading
+seconds = float(sys.argv[1])
 def connect(key, host, port, token):
     try:
         with socket.create_connection((host, port), seconds) as connection:
@@ -72,11 +73,50 @@ def connect(key, host, port, token):
         reach = "silent"
     except OSError as error:
         reach = "unreachable" if error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH) else "silent"
-    found[key] = reach
-threads = [threading.Thread(target=connect, args=each) for each in json.loads(sys.argv[2])]
-for each in threads: each.start()
-for each in threads: each.join()
-print(json.dumps(found), flush=True)
+    sys.stdout.write(key + " " + reach + "\\n")
+for at in range(2, len(sys.argv), 4):
+    threading.Thread(target=connect, args=sys.argv[at : at + 4]).start()
+"""
+_PERL_LISTEN: Final = r"""
+use IO::Select; use IO::Socket::IP;
+my ($port, $token) = @ARGV;
+($|, $SIG{PIPE}) = (1, "IGNORE");
+my @options = (LocalPort => $port, Listen => 128, ReuseAddr => 1, GetAddrInfoFlags => 0);
+my $server = IO::Socket::IP->new(LocalHost => "::", V6Only => 0, @options);
+$server ||= IO::Socket::IP->new(LocalHost => "0.0.0.0", @options) unless $!{EADDRINUSE};
+unless ($server) { print "taken $!\n"; exit }
+print "listening\n";
+while (my @ready = IO::Select->new(\*STDIN, $server)->can_read) {
+    exit if grep { $_ != $server } @ready and not sysread STDIN, my $ignored, 4096;
+    next unless grep { $_ == $server } @ready;
+    my $connection = $server->accept or next;
+    print $connection $token;
+}
+"""
+_PERL_CONNECT: Final = r"""
+use IO::Select; use IO::Socket::IP;
+my $seconds = shift;
+sub reach {
+    my ($host, $port, $token) = @_;
+    my $connection = IO::Socket::IP->new(
+        PeerHost => $host, PeerPort => $port, Timeout => $seconds, GetAddrInfoFlags => 0);
+    unless ($connection) {
+        return "unresolved" if $!{EINVAL};
+        return "refused" if $!{ECONNREFUSED} or $!{ECONNRESET};
+        return ($!{EHOSTUNREACH} or $!{ENETUNREACH}) ? "unreachable" : "silent";
+    }
+    my $received = "";
+    while (length($received) < length($token) and IO::Select->new($connection)->can_read($seconds)) {
+        sysread $connection, $received, 64, length($received) or last;
+    }
+    return $received eq $token ? "open" : "another";
+}
+while (my ($key, @target) = splice @ARGV, 0, 4) {
+    next if fork // die "fork: $!";
+    print "$key ", reach(@target), "\n";
+    exit;
+}
+1 while wait > 0;
 """
 
 
@@ -86,7 +126,8 @@ class PortHost:
 
     name: str
     shell: Shell
-    python: str
+    interpreter: str
+    """`PERL`, or the command of a Python."""
     port: int
     addresses: Mapping[str, str]
     """The name or address that each other host uses to reach this host, by the name of the connecting host."""
@@ -143,26 +184,26 @@ def connect_all(hosts: Sequence[PortHost]) -> PortResults:
 def _listen(host: PortHost, token: str, listeners: list[RunningCommand]) -> str:
     """Start a listener on `host`, and return "listening", "taken ..." or an error message."""
     try:
-        running = host.shell.start([host.python, "-c", LISTEN, str(host.port), token])
+        program = ("-e", _PERL_LISTEN) if host.interpreter == PERL else ("-c", _PYTHON_LISTEN)
+        running = host.shell.start([host.interpreter, *program, str(host.port), token])
         listeners.append(running)
-        return running.line(START_SECONDS) or f"{host.python} exited immediately"
+        return running.line(START_SECONDS) or f"{host.interpreter} exited immediately"
     except RaftclusterError as error:
         return str(error)
 
 
 def _connect(caller: PortHost, targets: Sequence[PortHost], tokens: Mapping[str, str]) -> tuple[dict[str, Reach], str]:
     """Connect from `caller` to each target. Return the results by target name, and an error message or ""."""
-    wanted = [
-        [each.name, each.addresses[caller.name], each.port, tokens[each.name]]
-        for each in targets
-        if each is not caller and each.addresses.get(caller.name)
-    ]
-    if not wanted:
+    others = [each for each in targets if each is not caller and each.addresses.get(caller.name)]
+    if not others:
         return {}, ""
+    program = ("-e", _PERL_CONNECT) if caller.interpreter == PERL else ("-c", _PYTHON_CONNECT)
+    command = [caller.interpreter, *program, str(CONNECT_SECONDS)]
+    for each in others:
+        command += [each.name, each.addresses[caller.name], str(each.port), tokens[each.name]]
     try:
-        command = [caller.python, "-c", CONNECT, str(CONNECT_SECONDS), json.dumps(wanted)]
         result = caller.shell.run(command, "", START_SECONDS)
-        found = json.loads(result.out.splitlines()[-1]) if result.out.strip() else {}
-        return {str(name): Reach(reach) for name, reach in found.items()}, "" if found else result.complaint
-    except (RaftclusterError, ValueError, AttributeError) as error:
+        found = {name: Reach(reach) for name, reach in map(str.split, result.out.splitlines())}
+    except (RaftclusterError, ValueError) as error:
         return {}, str(error)
+    return found, "" if found else result.complaint

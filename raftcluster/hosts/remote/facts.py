@@ -28,39 +28,10 @@ STANDALONE: Final = "standalone"
 UNREADABLE: Final = "unreadable"
 """The value that the script prints if the keytab is empty, in an unknown format, or not readable by the account."""
 GREETING: Final = "raftcluster-probe 1"
-PYTHON: Final = (3, 11)
-"""The oldest supported Python version."""
-PIP_WHEELS: Final = """import glob, os, sysconfig
-bundled = os.path.join(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
-folders = [bundled, "/usr/share/python-wheels", sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled]
-wheels = [each for folder in folders for each in sorted(glob.glob(folder + "/pip-*.whl"))]
-"""
-"""Python code that sets `wheels` to the pip wheels shipped with an interpreter, with the preferred one last.
-
-It searches several directories, because Linux distributions move these wheels out of the standard library.
-"""
 _BEGIN: Final = read_script("facts_head.sh")
 _HOST: Final = read_script("facts_host.sh")
 _REALM: Final = read_script("facts_realm.sh")
-SCRIPT: Final = f"PIP_WHEELS={shlex.quote(PIP_WHEELS)}\n" + _BEGIN + _HOST + _REALM
-_PYTHON: Final = re.compile(r"^(\S+) (\d{1,4})\.(\d{1,4})\.(\d{1,4})((?: no-\w+)*)\s*$")
-
-
-@dataclass(frozen=True, slots=True)
-class Python:
-    """A Python interpreter."""
-
-    path: str
-    version: tuple[int, int, int]
-    lacks: tuple[str, ...]
-    """The missing components that are needed to create a virtual environment.
-
-    Lists `venv` and `ensurepip` if they are missing, or else `pip` if its wheel is missing.
-    """
-
-    @property
-    def is_supported(self) -> bool:
-        return self.version[:2] >= PYTHON
+SCRIPT: Final = _BEGIN + _HOST + _REALM
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,8 +56,6 @@ class HostFacts:
     """The fields of /etc/os-release."""
     systemd: bool
     commands: frozenset[str]
-    pythons: tuple[Python, ...]
-    """The interpreters found, in order of preference: `python3`, and then the newest first."""
     place: str
     """The data directory if it exists, otherwise its nearest existing ancestor."""
     free_bytes: int | None
@@ -117,6 +86,8 @@ class HostFacts:
     """Whether the C library is musl, which cannot load the wheels for glibc."""
     mount_options: tuple[str, ...] = ()
     """The options with which the file system of `place` is mounted."""
+    glibc: int | None = None
+    """The minor version of glibc, such as 36 for 2.36."""
 
     @property
     def identity(self) -> tuple[str, str, str]:
@@ -185,10 +156,10 @@ def parse(text: str, began: float, ended: float) -> HostFacts | None:
         system=_assignments(value("os")),
         systemd=value("systemd") == "yes",
         commands=frozenset(value("commands").split()),
-        pythons=tuple(found for line in value("pythons").splitlines() if (found := _python(line))),
         lacks=tuple(value("lacks").split()),
         architecture=value("architecture"),
         is_musl="musl" in value("libc"),
+        glibc=int(match[1]) if (match := re.match(r"glibc 2\.(\d{1,4})", value("glibc"))) else None,
         place=value("place"),
         missing_target=value("missing_target"),
         free_bytes=_free_bytes(value("disk")),
@@ -245,13 +216,6 @@ def _clock_off(now: str, began: float, ended: float) -> tuple[float, float] | No
     except ValueError:
         return None
     return (theirs - ended, theirs - began) if isfinite(theirs) else None
-
-
-def _python(line: str) -> Python | None:
-    if (match := _PYTHON.match(line)) is None:
-        return None
-    lacks = tuple(each.removeprefix("no-") for each in match[5].split())
-    return Python(match[1], (int(match[2]), int(match[3]), int(match[4])), lacks)
 
 
 def _free_bytes(line: str) -> int | None:

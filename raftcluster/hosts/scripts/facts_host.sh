@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Print the facts that the checks before an installation need. The caller sets DIR and PIP_WHEELS.
+# Print the facts that the checks before an installation need. The caller sets DIR.
 # With cat, a missing file gives an empty fact, where a redirection would give an error.
 # shellcheck disable=SC2002
 # shellcheck source-path=SCRIPTDIR
@@ -10,33 +10,24 @@ id -u | tell uid
 uname -n | tell host
 uname -m | tell architecture
 ldd /bin/sh 2>/dev/null | tell libc
+getconf GNU_LIBC_VERSION 2>/dev/null | tell glibc
 cat /etc/machine-id 2>/dev/null | tell machine
 cat /proc/sys/kernel/random/boot_id 2>/dev/null | tell boot
 cat /etc/os-release 2>/dev/null | tell os
 [ -d /run/systemd/system ] && echo yes | tell systemd
-for each in apt-get dnf zypper pacman apk chronyc timedatectl nft; do
-    command -v $each >/dev/null && echo $each
-done | tell commands
+{
+    for each in apt-get dnf zypper pacman apk chronyc timedatectl nft; do command -v $each >/dev/null && echo $each; done
+    # The port tests can use either.
+    { perl -MIO::Select -MIO::Socket::IP -e 'print "perl\n"' ||
+        python3 -c 'from socket import create_server; print("python3")'; } 2>/dev/null </dev/null
+} | tell commands
 (
     PATH=/usr/sbin:/usr/bin:/sbin:/bin
-    for each in useradd tar find; do command -v $each >/dev/null || echo $each; done
+    for each in useradd tar gzip find; do command -v $each >/dev/null || echo $each; done
     # Those of BusyBox lack options that the installation uses, and --version as well.
     for each in sha256sum flock setsid; do $each --version >/dev/null 2>/dev/null </dev/null || echo $each; done
     [ -d /run/systemd/system ] || setpriv --help 2>/dev/null | grep -q pdeathsig || echo setpriv
 ) | tell lacks
-for each in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do
-    found=$(command -v $each) || continue
-    "$found" -c "$PIP_WHEELS"'import sys
-lacks = []
-for name in "venv", "ensurepip":
-    try:
-        __import__(name)
-    except ImportError:
-        lacks.append("no-" + name)
-if not lacks and not wheels:
-    lacks.append("no-pip")
-print(sys.executable, "%d.%d.%d" % sys.version_info[:3], " ".join(lacks))' 2>/dev/null
-done | tell pythons
 place=$DIR
 if [ -L "$DIR" ]; then
     place=$($as_root readlink -m "$DIR" 2>/dev/null) || place=$DIR

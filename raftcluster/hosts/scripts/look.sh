@@ -18,6 +18,10 @@ fi
 if found=$(running); then tell running "$found"; fi
 [ ! -d /run/systemd/system ] || tell systemd yes
 [ -f "$prefix/before" ] || [ ! -e @UNIT@ ] || tell foreign @UNIT@
+place=$prefix/releases
+while [ ! -e "$place" ]; do place=$(dirname "$place"); done
+found=$(findmnt --noheadings --output OPTIONS,TARGET --target "$place" 2>/dev/null | tail -n 1)
+case ${found%% *} in *,noexec*) tell noexec "/${found#* /}" ;; esac
 if [ -n "$adopted" ]; then
     tell adopted "$adopted"
     version=$("$adopted" --version) || fail "the service's program $adopted does not run: install it again"

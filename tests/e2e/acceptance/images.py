@@ -48,7 +48,7 @@ git -c user.name={ADMIN} -c user.email={ADMIN}@example.org commit --quiet --mess
 # The libraries as they are published, so one that comes as source must still be built, and the build tools.
 FILL_INDEX = f"""
 libraries=$({VENV}/bin/pip freeze --exclude raftcluster)
-{VENV}/bin/pip download --dest {INDEX} $libraries setuptools wheel cython==3.3.2 typing-extensions
+{VENV}/bin/pip download --dest {INDEX} $libraries setuptools wheel cython==3.3.2 pip patchelf
 rm -rf /root/.cache /etc/xdg/pip ~{ADMIN}/.config
 printf '[global]\\nno-index = yes\\nfind-links = {INDEX}\\n' >/etc/pip.conf
 """
@@ -62,7 +62,7 @@ class Images:
         self._make_once = make_once
 
     def host(self) -> str:
-        """Return a mail host that has the packages which the manual lists, and no compiler."""
+        """Return a mail host that has the packages which the manual lists, and no compiler or Python."""
 
         def build(layer: Layer) -> None:
             packages = f"systemd openssh-server sudo postfix {manual.debian_packages()}"
@@ -72,15 +72,15 @@ class Images:
 
     def host_after_pip(self) -> str:
         """Return a mail host on which pip has installed the program, but not yet the service."""
-        return f"{self._installed_from_folder().files}:{self.host()}"
+        return f"{self._installed_from_folder().files}:{self._python().files}:{self.host()}"
 
     def workstation(self) -> str:
         """Return a workstation that has Python and an SSH client, and no compiler."""
 
         def build(layer: Layer) -> None:
-            layer.run(f"{INSTALL} openssh-client sudo python3-venv", REMOVE_OTHERS)
+            layer.run(f"{INSTALL} openssh-client sudo", REMOVE_OTHERS)
 
-        return self._layer("workstation", self._base(), build).root
+        return self._layer("workstation", self._python().root, build).root
 
     def workstation_from_folder(self) -> str:
         return self._with_index("from-folder", self._installed_from_folder())
@@ -125,6 +125,9 @@ class Images:
             layer.run(f"cd {SOURCE}", manual.PACKAGE.command("./run deb"), user=ADMIN)
 
         return self._layer("package", self.workstation(), build)
+
+    def _python(self) -> Layer:
+        return self._layer("python", self._base(), lambda layer: from_host("copy_python", layer.files))
 
     def _base(self) -> str:
         """Return a Debian in which no service starts, and `REMOVE_OTHERS` removes all that is not asked for again."""

@@ -5,7 +5,9 @@ Only these commands reach the package sources of this host. Machines that boot f
 
 from __future__ import annotations
 
+import os
 import subprocess
+import sys
 from pathlib import Path
 
 from tests.e2e.machines import PATH
@@ -27,7 +29,8 @@ exec chroot "$0/root" "$@"
 def from_host(function: str, *arguments: Path) -> str:
     """Call a function of from_host.sh, and return its output."""
     script = ROOT / "tests/e2e/from_host.sh"
-    return subprocess.check_output(["sh", "-ec", '. "$0"; "$@"', script, function, *arguments], text=True)
+    command = ["sh", "-ec", '. "$0"; "$@"', script, function, *arguments]
+    return subprocess.check_output(command, text=True, env=os.environ | {"PYTHON": sys.executable})
 
 
 def shell(user: str, line: str, *variables: str) -> list[str]:

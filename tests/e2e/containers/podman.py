@@ -93,10 +93,11 @@ class PodmanMachine:
         return description
 
     def import_debian(self, name: str) -> None:
-        """Make a minimal Debian 12 the image of this name, so that no registry is needed."""
+        """Make a minimal Debian 12 with the tests' Python the image of this name, so that no registry is needed."""
         root = self._folder / "base"
-        subprocess.run(["cp", "--archive", debian("bookworm", minimal=True), root], check=True)
+        subprocess.run(["cp", "--archive", debian("bookworm", "minimal"), root], check=True)
         from_host("copy_package_settings", root)
+        from_host("copy_python", root)
         # Optimizing the C extension would take minutes, and has no bearing on the image.
         variables = [*from_host("package_variables").splitlines(), f"PATH=/usr/local/bin:{PATH}", "CFLAGS=-O0"]
         changes = shlex.join(f"--change=ENV {variable}" for variable in variables)

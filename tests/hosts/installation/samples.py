@@ -8,9 +8,11 @@ import zipfile
 from pathlib import Path
 
 from raftcluster.hosts.installation.artefact import Artefact, Wheel
-from raftcluster.hosts.remote.facts import HostFacts, Python
+from raftcluster.hosts.remote.facts import HostFacts
 
-ARTEFACT = Artefact(Path("/nowhere"), (Wheel("raftcluster-0.1.0-py3-none-any.whl", "0" * 64, 1),))
+PYTHON = "python-3.15.1-cp315-cp315-manylinux_2_17_x86_64.tar.gz"
+OURS = "raftcluster-0.1.0-py3-none-any.whl"
+ARTEFACT = Artefact(Path("/nowhere"), (Wheel(PYTHON, "1" * 64, 1), Wheel(OURS, "0" * 64, 1)))
 FACTS = HostFacts(
     greeting="",
     host="mx1",
@@ -23,7 +25,6 @@ FACTS = HostFacts(
     system={},
     systemd=False,
     commands=frozenset(),
-    pythons=(Python("/usr/bin/python3", (3, 11, 2), ()),),
     place="/",
     free_bytes=None,
     filesystem="",

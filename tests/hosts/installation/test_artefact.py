@@ -1,23 +1,20 @@
-"""The artefact: its hash, its verification, and the Python versions of its wheels."""
+"""The artefact: its hash and its verification."""
 
 from __future__ import annotations
 
 import hashlib
 import os
 import subprocess
-import zipfile
 from pathlib import Path
 
 import pytest
 
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation import artefact
-from raftcluster.hosts.installation.artefact import Wheel, read, seal
-from tests.long.versions.pythons import PYTHONS
+from raftcluster.hosts.installation.artefact import read, seal
+from tests.hosts.installation.samples import OURS, PYTHON
 
-OURS = "raftcluster-0.1.0-py3-none-any.whl"
 NATIVE = "cffi-2.1.1-cp311-cp311-manylinux2014_x86_64.manylinux_2_17_x86_64.whl"
-STABLE = "cryptography-50.0.2-cp311-abi3-manylinux_2_34_x86_64.whl"
 SPELT = "markdown_it_py-4.3.0-py2.py3-none-any.whl"
 
 
@@ -40,14 +37,8 @@ def test_artefact_hash_depends_only_on_the_contents(tmp_path: Path) -> None:
     assert seal(tmp_path / "other").hash != one.hash
 
 
-def test_artefact_can_contain_wheels_for_several_python_versions(tmp_path: Path) -> None:
-    newer = NATIVE.replace("cp311", "cp313")
-    sealed = seal(wheelhouse(tmp_path, OURS, NATIVE, newer, STABLE))
-    assert [sealed.unfit((3, minor)) for minor in (11, 12, 13)] == [[], [NATIVE, newer], []]
-
-
 def test_artefact_checksums_can_be_verified_with_sha256sum(tmp_path: Path) -> None:
-    sealed = seal(wheelhouse(tmp_path / "one", OURS, NATIVE))
+    sealed = seal(wheelhouse(tmp_path / "one", OURS, NATIVE, PYTHON))
     subprocess.run(["sha256sum", "--quiet", "-c", "../SHA256SUMS"], cwd=sealed.folder / "wheels", check=True)
     assert hashlib.sha256((sealed.folder / "SHA256SUMS").read_bytes()).hexdigest() == sealed.hash
 
@@ -90,7 +81,9 @@ def test_oversized_files_and_fifos_are_rejected(tmp_path: Path, name: str, size:
         ([NATIVE], "exactly one wheel of raftcluster"),
         ([OURS, "raftcluster-0.2.0-py3-none-any.whl"], "exactly one wheel of raftcluster"),
         ([OURS, NATIVE, NATIVE.replace("2.1.1", "2.1.2")], "one version of each other project"),
+        ([OURS, PYTHON, PYTHON.replace("3.15.1", "3.15.2")], "one version of each other project"),
         ([OURS, "cffi.whl"], "cffi.whl is not a wheel"),
+        ([OURS, NATIVE.replace(".whl", ".tar.gz")], "tar.gz is not a wheel"),
     ],
 )
 def test_folder_with_an_invalid_set_of_wheels_is_rejected(tmp_path: Path, names: list[str], text: str) -> None:
@@ -98,36 +91,5 @@ def test_folder_with_an_invalid_set_of_wheels_is_rejected(tmp_path: Path, names:
         seal(wheelhouse(tmp_path / "one", *names))
 
 
-@pytest.mark.parametrize(
-    ("name", "fitting"),
-    [
-        (OURS, [(3, 11), (3, 12), (3, 13)]),
-        (SPELT, [(3, 11), (3, 12), (3, 13)]),
-        (NATIVE, [(3, 11)]),
-        (STABLE, [(3, 11), (3, 12), (3, 13)]),
-        (STABLE.replace("cp311", "cp312"), [(3, 12), (3, 13)]),
-    ],
-)
-def test_wheel_tags_determine_the_compatible_python_versions(name: str, fitting: list[tuple[int, int]]) -> None:
-    wheel = Wheel(name, "", 0)
-    assert [each for each in ((3, 11), (3, 12), (3, 13)) if wheel.fits(each)] == fitting
-
-
-@pytest.mark.parametrize(
-    "damage",
-    [{"compress_type": 99}, {"compress_type": zipfile.ZIP_LZMA}, {"flag_bits": 1}],
-    ids=["unknown compression", "wrong compression", "encrypted"],
-)
-def test_unreadable_wheel_is_left_for_the_installation_to_report(tmp_path: Path, damage: dict[str, int]) -> None:
-    with zipfile.ZipFile(wheelhouse(tmp_path) / "wheels" / OURS, "w") as wheel:
-        for name in ("raftcluster-0.1.0.dist-info/METADATA", artefact.EXTENSION_FILE):
-            wheel.writestr(name, bytes(100))
-            for field, value in damage.items():
-                setattr(wheel.getinfo(name), field, value)
-    sealed = seal(tmp_path)
-    assert sealed.unfit((3, 11)) == []
-    assert not artefact.has_extension(sealed)
-
-
-def test_artefacts_serve_every_tested_python() -> None:
-    assert tuple(f"{major}.{minor}" for major, minor in artefact.PYTHONS) == PYTHONS
+def test_unreadable_wheel_is_left_for_the_installation_to_report(tmp_path: Path) -> None:
+    assert not artefact.has_extension(seal(wheelhouse(tmp_path, OURS)))

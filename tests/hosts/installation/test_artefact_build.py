@@ -4,6 +4,7 @@ import platform
 import shutil
 import subprocess
 import sys
+import sysconfig
 import zipfile
 from importlib import metadata
 from importlib.machinery import ModuleSpec
@@ -14,10 +15,10 @@ from packaging.requirements import Requirement
 
 from raftcluster import artefact, native
 from raftcluster.errors import Refusal
-from raftcluster.hosts.installation import artefact_build, own_wheel
-from raftcluster.hosts.installation.artefact import seal
+from raftcluster.hosts.installation import artefact_build, own_python, own_wheel
+from raftcluster.hosts.installation.artefact import has_python, seal
 from raftcluster.internal.version import VERSION
-from tests.hosts.installation.samples import publish, publish_setuptools, publish_source
+from tests.hosts.installation.samples import PYTHON, publish, publish_setuptools, publish_source
 
 pytestmark = pytest.mark.slow
 
@@ -32,14 +33,15 @@ def index(tmp_path, monkeypatch):
     """The only source of pip: a folder with the dependencies, and another project that is also named raftcluster."""
     folder = tmp_path / "index"
     folder.mkdir()
-    for each in map(Requirement, [*own_wheel.requirements(), "typing-extensions"]):
+    for each in map(Requirement, [*own_wheel.requirements(), "pip", "patchelf"]):
         if each.marker is None or any(each.marker.evaluate({"extra": extra}) for extra in artefact_build.EXTRAS):
             installed = next(metadata.distributions(name=each.name), None)  # The extra `test` does not include `cli`.
             publish(folder, each.name.replace("-", "_"), installed.version if installed else "1000")
     publish(folder, "raftcluster", VERSION)
     monkeypatch.setenv("PIP_NO_INDEX", "1")
     monkeypatch.setenv("PIP_FIND_LINKS", str(folder))
-    monkeypatch.setattr(artefact_build, "PYTHONS", ())  # None of these wheels has native code.
+    # That takes seconds and the real patchelf. tests/e2e/test_carried_python.py has the real archive.
+    monkeypatch.setattr(own_python, "pack", lambda wheels, patchelf, scratch: (wheels / PYTHON).touch())
     return folder
 
 
@@ -56,6 +58,7 @@ def test_build_uses_the_installed_package_instead_of_downloading_it(index, site,
     info = installed.locate_file(f"raftcluster-{installed.version}.dist-info")
     shutil.copytree(info, site / info.name, ignore=shutil.ignore_patterns("direct_url.json"))
     built = artefact_build.build(tmp_path / "built")
+    assert has_python(built)
     (ours,) = [each for each in built.wheels if each.project == "raftcluster"]
     with zipfile.ZipFile(built.file(ours)) as wheel:
         assert "raftcluster/cli/main.py" in wheel.namelist()
@@ -101,20 +104,21 @@ def test_engine_without_source_files_is_not_packed_as_an_empty_wheel(tmp_path, m
 
 @pytest.mark.nightly
 def test_build_pins_dependencies_to_installed_versions_where_possible(index, site, tmp_path):
-    add_installed_version(site, "click", "8.1.1")
-    publish(index, "click", "8.1.1")
+    add_installed_version(site, "click", "100")
+    publish(index, "click", "100")
+    publish(index, "click", "101")
     newest_tornado = metadata.version("tornado")
     add_installed_version(site, "tornado", "6.2")
     add_installed_version(site, "distro_info", "0.23 ubuntu1")
     versions = {each.project: each.version for each in artefact_build.build(tmp_path / "built").wheels}
-    assert (versions["click"], versions["tornado"]) == ("8.1.1", newest_tornado)
+    assert (versions["click"], versions["tornado"]) == ("100", newest_tornado)
 
 
 @pytest.mark.nightly
 def test_build_uses_pip_from_the_base_interpreter_if_the_venv_has_no_pip(index, tmp_path, monkeypatch):
     monkeypatch.setattr(artefact_build, "is_installed", lambda project: False)
     assert artefact_build.build(tmp_path / "built").version == VERSION
-    monkeypatch.setattr(artefact_build, "PIP_WHEELS", "wheels = []\n")
+    monkeypatch.setitem(sysconfig.get_config_vars(), "WHEEL_PKG_DIR", str(tmp_path / "none"))
     with pytest.raises(Refusal, match=r"pip is needed.*apt install python3-venv"):
         artefact_build.build(tmp_path / "other")
 
@@ -143,10 +147,10 @@ def test_wheel_built_from_a_checkout_ignores_stale_installed_metadata(site, tmp_
         assert "spftrace" in [Requirement(each).name for each in packed.requires]
 
 
-def test_wheel_has_each_build_of_the_c_extension_under_its_own_name(tmp_path):
+def test_wheel_has_the_c_extension_of_the_running_python(tmp_path):
     with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
         packed = {Path(name).name: wheel.read(name) for name in wheel.namelist() if name.endswith(".so")}
-    builds = Path(native.__file__).parent.glob("*.so") if native.EXTENSION else ()
+    builds = [Path(native.EXTENSION.__file__)] if native.EXTENSION else []
     assert packed == {each.name: each.read_bytes() for each in builds}
 
 
@@ -167,27 +171,13 @@ def test_artefact_without_the_c_extension_is_reported(tmp_path, caplog):
     assert "the artefact has no C extension" in caplog.text
 
 
-@pytest.mark.parametrize("required", [">=3.12", "<4, >= 3.12.0", "~=3.12", "!=3.9.1,>3.12"])
-def test_artefact_does_not_fit_a_python_that_a_library_has_dropped(tmp_path, required):
-    (tmp_path / "wheels").mkdir()
-    publish(tmp_path / "wheels", "raftcluster", VERSION, "Requires-Python: >=3.9")
-    publish(tmp_path / "wheels", "click", "9", f"Requires-Python: {required}")
-    sealed = seal(tmp_path)
-    assert [sealed.unfit((3, minor)) for minor in (11, 12)] == [["click-9-py3-none-any.whl"], []]
-
-
-@pytest.mark.parametrize("constraints", ["", "lmdb>=1"])
-def test_build_warns_of_each_python_for_which_a_library_has_no_wheel(index, tmp_path, monkeypatch, caplog, constraints):
-    (tmp_path / "constraints.txt").write_text(constraints)
-    monkeypatch.setenv("PIP_CONSTRAINT", str(tmp_path / "constraints.txt"))
-    minor = sys.version_info.minor
-    monkeypatch.setattr(artefact_build, "PYTHONS", ((3, minor), (3, minor + 1)))
+@pytest.mark.parametrize("published", [["2_28", "2_34"], ["2_34"]])
+def test_build_takes_the_wheel_for_the_oldest_glibc_that_hosts_may_have(index, tmp_path, published):
     next(index.glob("lmdb-*")).unlink()
-    publish(index, "lmdb", metadata.version("lmdb"), tag=f"cp3{minor}-cp3{minor}-linux_{platform.machine()}")
-    artefact_build.build(tmp_path / "built")
-    (warning,) = caplog.messages
-    assert f"hosts with Python 3.{minor + 1} cannot install" in warning
-    assert "lmdb" in warning
+    for glibc in published:
+        publish(index, "lmdb", metadata.version("lmdb"), tag=f"py3-none-manylinux_{glibc}_{platform.machine()}")
+    (taken,) = [each for each in artefact_build.build(tmp_path / "built").wheels if each.project == "lmdb"]
+    assert f"manylinux_{published[0]}_" in taken.name
 
 
 def test_build_is_refused_in_a_frozen_executable(tmp_path, monkeypatch):

@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import MissingPrivilege, PushFailed, Refusal
-from raftcluster.hosts.installation.artefact import Artefact, Wheel, seal
+from raftcluster.hosts.installation.artefact import Wheel, seal
 from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work, failed, plan
 from raftcluster.hosts.installation.target import InstalledState, TargetHost, packed
 from raftcluster.hosts.installation.upgrade import unready
 from raftcluster.hosts.remote.passwords import Askpass, Sudo
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
-from tests.hosts.installation.samples import ARTEFACT, FACTS
+from tests.hosts.installation.samples import ARTEFACT, FACTS, OURS, PYTHON
 
 PLACE = HostPaths()
 RUNNING = f"/opt/raftcluster/releases/{ARTEFACT.id}/venv/bin/python"
@@ -191,11 +191,7 @@ def test_sudo_fails_if_the_account_cannot_become_root(kind: str) -> None:
 
 def test_installation_requires_root() -> None:
     with pytest.raises(MissingPrivilege, match="keeper is not root on mx1"):
-        target(Recorded()).check(ARTEFACT)
-    assert target(Recorded(), root=True).check(ARTEFACT) == "/usr/bin/python3"
-    other = Artefact(Path("/nowhere"), (*ARTEFACT.wheels, Wheel("cffi-2-cp313-cp313-linux_x86_64.whl", "", 1)))
-    with pytest.raises(Refusal, match=r"Python 3\.11, which cannot install cffi"):
-        target(Recorded(), root=True).check(other)
+        target(Recorded()).check(ARTEFACT, InstalledState())
 
 
 @pytest.mark.parametrize(
@@ -204,24 +200,34 @@ def test_installation_requires_root() -> None:
         ({"architecture": "aarch64"}, "manylinux2014_x86_64", "manylinux2014_aarch64.manylinux_2_17_aarch64"),
         ({"architecture": "ppc64"}, "linux_ppc64le", "linux_ppc64"),
         ({"architecture": "x86_64", "is_musl": True}, "manylinux_2_28_x86_64", "musllinux_1_2_x86_64"),
+        ({"architecture": "x86_64", "glibc": 36}, "musllinux_1_2_x86_64", "manylinux_2_36_x86_64"),
+        ({"architecture": "x86_64", "glibc": 17}, "manylinux_2_28_x86_64", "manylinux2014_x86_64"),
     ],
 )
-def test_host_is_refused_unless_each_library_has_a_wheel_for_its_platform(host, foreign, fitting):
-    def check(*tags):
-        wheels = [Wheel(f"cffi-2-cp311-cp311-{tag}.whl", "", 1) for tag in tags]
-        return target(Recorded(), root=True, **host).check(replace(ARTEFACT, wheels=(*ARTEFACT.wheels, *wheels)))
+@pytest.mark.parametrize("name", ["python-3.15.1-cp315-cp315-{}.tar.gz", "cffi-2-cp315-cp315-{}.whl"])
+def test_host_is_refused_unless_python_and_each_library_are_for_its_platform(name, host, foreign, fitting):
+    def check(tag):
+        names = [PYTHON.replace("manylinux_2_17_x86_64", fitting), OURS, name.format(tag)]
+        artefact = replace(ARTEFACT, wheels=tuple(Wheel(each, "", 1) for each in names))
+        target(Recorded(), root=True, **host).check(artefact, InstalledState())
 
-    with pytest.raises(Refusal, match=f"mx1 is {host['architecture']}.*, but the artefact is for {foreign}"):
+    with pytest.raises(Refusal, match=f"mx1 is {host['architecture']}.*, which cannot run {name.format(foreign)}"):
         check(foreign)
-    assert check(fitting) == check(foreign, fitting) == "/usr/bin/python3"
+    check(fitting)
 
 
-@pytest.mark.parametrize(
-    ("file", "warnings"), [("extension.abi3.so", 0), ("extension.pyi", 1), ("extension.abi3-x86_64-linux-gnu.so", 1)]
-)
+def test_artefact_without_python_serves_only_a_host_that_has_installed_it() -> None:
+    old = replace(ARTEFACT, wheels=ARTEFACT.wheels[1:])
+    with pytest.raises(Refusal, match="which has no Python"):
+        target(Recorded(), root=True).check(old, InstalledState())
+    target(Recorded(), root=True).check(old, InstalledState(copied=old.hash, installed=True))
+
+
+@pytest.mark.parametrize(("file", "warnings"), [("extension.cpython-315-x86_64-linux-gnu.so", 0), ("extension.pyi", 1)])
 def test_missing_c_extension_is_reported_once_before_any_host_is_changed(tmp_path, file, warnings):
     (tmp_path / "wheels").mkdir()
-    with zipfile.ZipFile(tmp_path / "wheels" / ARTEFACT.wheels[0].name, "w") as wheel:
+    (tmp_path / "wheels" / PYTHON).touch()
+    with zipfile.ZipFile(tmp_path / "wheels" / OURS, "w") as wheel:
         wheel.writestr(f"raftcluster/native/{file}", "content")
     works = [Work(target(Recorded(), root=True)) for _ in range(3)]
     said = []
@@ -232,7 +238,7 @@ def test_missing_c_extension_is_reported_once_before_any_host_is_changed(tmp_pat
 
 def test_pre_install_check_rejects_a_host_with_missing_tools() -> None:
     with pytest.raises(Refusal, match="mx1 lacks flock, useradd"):
-        target(Recorded(), root=True, lacks=("flock", "useradd")).check(ARTEFACT)
+        target(Recorded(), root=True, lacks=("flock", "useradd")).check(ARTEFACT, InstalledState())
 
 
 def test_non_json_output_raises_an_error_that_names_the_host() -> None:
