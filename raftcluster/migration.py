@@ -46,10 +46,12 @@ class Migration:
       has since gained a field, or a dropped field that is not at its default. It can still read a row that has only
       gained fields.
     * Either caller is refused if its type cannot hold every possible result, or if the command takes or returns the
-      values of a table that `upgrade=` converts.
+      values of a table that `upgrade=` converts. The exception is a newer caller's result, in which `upgrade=` converts
+      the items of a ready-made object, and the values of a table whose old and new types both contain a record.
 
     A repetition in `once` gets the outcome of the first attempt, so give a refused command a new id. If the first
-    attempt has returned values of the other version, the repetition raises `OutcomeUnknown` with the subject `result`.
+    attempt has returned values of another version that cannot be converted, the repetition raises `OutcomeUnknown` with
+    the subject `result`.
 
     A node without other members accepts a higher schema without a migration. The new version must then apply old
     commands exactly as the old one did, because the node may replay its log.

@@ -343,7 +343,7 @@ class Config:
 
         Args:
             prefix: The part of the keys before their last `/`.
-            model: A msgspec struct or a pydantic model.
+            model: A dataclass, a msgspec struct or a pydantic model.
             version: Must be increased when a field is added or dropped, or accepts different values. The highest
                 version takes effect, so that nodes can be upgraded one by one. A dropped field that is set keeps its
                 value for the processes that still have the field. To go back to a lower version, see `unregister`.
@@ -402,7 +402,7 @@ class Config:
 
         Args:
             prefix: The part of the keys before their last `/`.
-            model: A msgspec struct or a pydantic model. If this process has no type for `prefix` yet, `model` is
+            model: A type as for `register`. If this process has no type for `prefix` yet, `model` is
                 registered as version 1. To give it a higher version, call `register` first. Without `model`, the type
                 is the one that this process has registered.
             node: The name of the node whose values are returned. The default is this node.

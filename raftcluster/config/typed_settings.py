@@ -1,4 +1,4 @@
-"""Typed settings, described by one of the application's msgspec structs or pydantic models.
+"""Typed settings, described by one of the application's dataclasses, msgspec structs or pydantic models.
 
 The type is converted to a schema that all nodes enforce: see `schema`. The type itself also validates the changes made
 by this process, because only it knows the constraints between its fields.
@@ -6,6 +6,7 @@ by this process, because only it knows the constraints between its fields.
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import re
 import sys
@@ -27,6 +28,7 @@ from raftcluster.config.rules import KINDS, InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
 from raftcluster.config.usable_values import Version, usable_values
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.internal.annotations import FROZEN_DICT, Namespace
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import CALL_SECONDS
 from raftcluster.internal.machines.machine_parts import by_code
@@ -433,19 +435,22 @@ def read_values(
 
 
 def document_of(model: type) -> dict[str, Value]:
-    """Return the schema document of a msgspec struct or a pydantic model.
+    """Return the schema document of a dataclass, a msgspec struct or a pydantic model.
 
-    Raises `InvalidValue` if the type is neither, or if it is recursive.
+    Raises `InvalidValue` if the type is none of these, or if it is recursive.
     """
     try:
-        if _inherits(model, "msgspec", "Struct"):
+        if _is_for_msgspec(model):
             import msgspec
 
             schema = msgspec.json.schema(model)
         elif _inherits(model, "pydantic", "BaseModel"):
             schema = model.model_json_schema()  # type: ignore[attr-defined]
         else:
-            raise InvalidValue(f"{model!r:.80} is neither a msgspec struct nor a pydantic model", subject="schema")
+            raise InvalidValue(f"{model!r:.80} is no dataclass, msgspec struct or pydantic model", subject="schema")
+    except ModuleNotFoundError as error:
+        remedy = "install it; the extra raftcluster[schema] has msgspec"
+        raise InvalidValue(f"{model!r:.80} needs {error.name}", subject="schema", remedy=remedy) from error
     except (NameError, TypeError, ValueError, RuntimeError) as error:  # a field's type is undefined or has no schema
         raise InvalidValue(
             f"{model!r:.80} has no schema: {' '.join(str(error).split())[:300]}", subject="schema"
@@ -457,10 +462,15 @@ def document_of(model: type) -> dict[str, Value]:
         kept.pop("required", None)
     fields = whole.get("properties", {})
     for name, annotation in _annotations(model).items():
-        if name in fields and (keyed := _keyed_dict(annotation)):
-            is_lenient = is_pydantic and keyed.key_pattern == _INTEGER_PATTERN
-            fields[name]["title"] = _KEYS_TITLE + (_PYDANTIC_INTEGER_PATTERN if is_lenient else keyed.key_pattern)
+        if name in fields and (key_pattern := _key_pattern(annotation, Namespace().body_of(model))):
+            is_lenient = is_pydantic and key_pattern == _INTEGER_PATTERN
+            fields[name]["title"] = _KEYS_TITLE + (_PYDANTIC_INTEGER_PATTERN if is_lenient else key_pattern)
     return dict(to_supported({**kept, "properties": fields}))
+
+
+def _is_for_msgspec(model: object) -> bool:
+    """Return whether msgspec describes and builds this type."""
+    return _inherits(model, "msgspec", "Struct") or (isinstance(model, type) and dataclasses.is_dataclass(model))
 
 
 def _may_fill_in_fields(model: Any) -> bool:
@@ -468,31 +478,27 @@ def _may_fill_in_fields(model: Any) -> bool:
     return any(each.info.mode != "after" for each in model.__pydantic_decorators__.model_validators.values())
 
 
-class _KeyedDict(NamedTuple):
-    """A dict type whose keys are integers, or the strings of an enum or literal.
+def _key_pattern(annotation: Any, namespace: Namespace) -> str | None:
+    """Return the pattern for the keys of a dict annotation, if they are integers, or the strings of an enum or literal.
 
-    The schemas from msgspec and pydantic allow any string for such keys.
+    The schemas from msgspec and pydantic allow any string for such keys. The dict may be optional. For any other
+    annotation, and for an enum that defines `_missing_`, return None.
     """
-
-    key_pattern: str
-    values: Any
-    """The annotation of the dict's values."""
-
-
-def _keyed_dict(annotation: Any) -> _KeyedDict | None:
-    """Return a `_KeyedDict` for a dict annotation whose keys are integers, or the strings of an enum or literal.
-
-    The dict may be optional. For any other annotation, and for an enum that defines `_missing_`, return None.
-    """
-    kind = typing.get_origin(annotation)
-    arguments = [each for each in typing.get_args(annotation) if each is not types.NoneType]
-    if kind is typing.Annotated or (kind in (typing.Union, types.UnionType) and len(arguments) == 1):
-        return _keyed_dict(arguments[0])
-    if kind not in (dict, Mapping) or len(arguments) != 2:
+    try:
+        annotation, namespace, _ = namespace.resolve(annotation)
+        kind = typing.get_origin(annotation)
+        arguments = [each for each in typing.get_args(annotation) if each is not types.NoneType]
+        if kind is typing.Union and len(arguments) == 1:
+            return _key_pattern(arguments[0], namespace)
+        if kind not in (dict, FROZEN_DICT, Mapping) or len(arguments) != 2:
+            return None
+        keys, _, constraints = namespace.resolve(arguments[0])
+    except NameError:  # pydantic also finds the local names of the function that defines the model.
         return None
-    keys, values = arguments
+    if constraints:  # A validator may accept other keys.
+        return None
     if keys is int:
-        return _KeyedDict(_INTEGER_PATTERN, values)
+        return _INTEGER_PATTERN
     if isinstance(keys, type) and issubclass(keys, enum.Enum):
         if any("_missing_" in vars(each) for each in keys.__mro__ if each.__module__ != "enum"):
             return None  # The enum accepts additional spellings.
@@ -503,13 +509,15 @@ def _keyed_dict(annotation: Any) -> _KeyedDict | None:
         return None
     if not all(type(choice) is str for choice in choices):
         return None
-    return _KeyedDict("|".join(map(re.escape, choices)), values)
+    return "|".join(map(re.escape, choices))
 
 
 def _annotations(model: Any) -> dict[str, Any]:
     """Return the annotations of the model's fields, keyed by their names in the configuration."""
     if _inherits(model, "pydantic", "BaseModel"):
         return {field.alias or name: field.annotation for name, field in model.model_fields.items()}
+    if dataclasses.is_dataclass(model):
+        return {field.name: field.type for field in dataclasses.fields(model)}
     return {field.encode_name: field.type for field in sys.modules["msgspec"].structs.fields(model)}
 
 
@@ -529,7 +537,7 @@ def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
     if (names := _allowed_names(model)) is not None:  # The other values belong to another version of the type.
         values = {name: value for name, value in values.items() if name in names}
     try:
-        if _inherits(model, "msgspec", "Struct"):
+        if _is_for_msgspec(model):
             import msgspec
 
             return msgspec.convert(dict(values), model, str_keys=True)
@@ -546,7 +554,7 @@ def _allowed_names(model: Any) -> frozenset[str] | None:
     if _inherits(model, "msgspec", "Struct"):
         forbids_others = model.__struct_config__.forbid_unknown_fields
     else:
-        forbids_others = model.model_config.get("extra") == "forbid"
+        forbids_others = getattr(model, "model_config", {}).get("extra") == "forbid"
     return frozenset(document_of(model)["properties"]) if forbids_others else None
 
 

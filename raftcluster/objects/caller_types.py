@@ -1,7 +1,8 @@
 """Compatibility check between a running method and a caller that has another version of the class.
 
 `upgrade=` converts a value when it is read from a row. A value passed between the two versions as an argument or a
-result would be converted twice, or never. In addition, a command must not run if its caller could not read the result.
+result would be converted twice, or never, except for the results that `earlier_results` converts. In addition, a
+command must not run if its caller could not read the result.
 
 The node may not have the caller's class, so a handle sends its method's `MethodTypes` along with the call, and the node
 compares them with those of the running class. They never enter the log. A command needs no such check if the node has
@@ -31,10 +32,19 @@ class MethodTypes(NamedTuple):
     Maps each stored table name to the last version whose rows the table's `upgrade=` converts, or 0.
     """
     result: Encoding
+    earlier_results: dict[int, Encoding]
+    """The types as which the caller reads the results of earlier versions, by the last version that they serve."""
+    value_parameters: frozenset[str] | None
+    """The parameters that may contain values which `upgrade=` converts. None for a caller of release 2.0."""
 
     def packed(self) -> bytes:
         """Return the wire format in which a handle sends these types."""
-        return pack([self.version, self.tables, _to_value(self.result)])
+        earlier = {last: _to_value(each) for last, each in self.earlier_results.items()}
+        return pack([self.version, self.tables, _to_value(self.result), earlier, sorted(self.value_parameters or ())])
+
+    def converted_as(self, version: int) -> int:
+        """Return the key in `earlier_results` that serves a result of `version`, or 0 if there is none."""
+        return min((last for last in self.earlier_results if version <= last), default=0)
 
 
 class TypedCall(NamedTuple):
@@ -45,27 +55,43 @@ class TypedCall(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def objection(caller_types: bytes, running_types: bytes, *, is_command: bool) -> str:
-    """Return why the caller's version of a method is incompatible with the cluster's, or an empty string."""
+def objection(caller_types: bytes, running_types: bytes, *, is_command: bool, has_values: bool) -> str:
+    """Return why the caller's version of a method is incompatible with the cluster's, or an empty string.
+
+    `has_values` says whether the call has an argument for one of the caller's `value_parameters`.
+    """
     caller = unpack_types(caller_types)
     running = unpack_types(running_types)
+    if not has_values and (last := caller.converted_as(running.version)):
+        if _can_read(caller.earlier_results[last], running.result):
+            return ""
     earlier, later = sorted([caller, running], key=lambda each: each.version)
     if any(later.tables.get(table, 0) >= earlier.version for table in earlier.tables):
         return f"values of version {caller.version}, which upgrade= would convert twice or not at all"
-    if is_command and caller.version != running.version and caller.result is not ANY:
-        if any(each.kind != "dropped" for each in faults(running.result.text, caller.result)):
-            return f"a result of version {caller.version}, which cannot hold all that the command may return"
+    if is_command and caller.version != running.version and not _can_read(caller.result, running.result):
+        return f"a result of version {caller.version}, which cannot hold all that the command may return"
     return ""
+
+
+def _can_read(reader: Encoding, result: Encoding) -> bool:
+    return reader is ANY or all(each.kind == "dropped" for each in faults(result.text, reader))
 
 
 @lru_cache(maxsize=1024)
 def unpack_types(packed: bytes) -> MethodTypes:
     """Unpack the output of `MethodTypes.packed`.
 
-    The `result` encoding can be used only to compare types, not to convert values.
+    Its encodings can be used only to compare types, not to convert values.
     """
-    version, tables, result, *_ = unpack(packed)
-    return MethodTypes(int(version), {name: int(last) for name, last in tables.items()}, _from_value(result))
+    version, tables, result, *more = unpack(packed)
+    earlier, parameters, *_ = more or ({}, None)
+    return MethodTypes(
+        int(version),
+        {name: int(last) for name, last in tables.items()},
+        _from_value(result),
+        {int(last): _from_value(each) for last, each in earlier.items()},
+        None if parameters is None else frozenset(parameters),
+    )
 
 
 def can_contain(outer: Encoding, inner: Encoding) -> bool:

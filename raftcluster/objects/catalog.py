@@ -56,7 +56,11 @@ class Catalog:
     @staticmethod
     def read(tables: ReadTables) -> Catalog:
         """Return the stored catalog, or an empty one before the first announcement."""
-        row = Catalog.read_packed(tables)
+        return Catalog.unpack(Catalog.read_packed(tables))
+
+    @staticmethod
+    def unpack(row: bytes | None) -> Catalog:
+        """Return the catalog whose stored row `read_packed` has returned."""
         return Catalog() if row is None else _CATALOG.decode(unpack(row))
 
     @staticmethod

@@ -18,7 +18,6 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value, pack
-from raftcluster.internal.machines.confinement import run_read
 from raftcluster.objects.encoding import Encoding, Mismatch
 
 _NOTE: Final = "\0raftcluster"
@@ -168,7 +167,7 @@ def _check_single_value(encoding: Encoding, plain: Value) -> None:
     That happens with unknown flags, for example, or with a large `int` that is read as a `float`.
     """
     try:
-        is_kept = encoding.encode(run_read(encoding.decode, plain)) == plain  # It is decoded as a command would.
+        is_kept = encoding.encode(encoding.decode(plain)) == plain
     except Mismatch:
         return
     if not is_kept:
@@ -228,7 +227,9 @@ def _walk(encoding: Encoding, plain: Any, visit: Callable[[Encoding, Any], None]
 def _contents(encoding: Encoding, plain: Any) -> list[tuple[Encoding, Any]]:
     """Return the values in an encoded container, each with its encoding."""
     parts = encoding.parts
-    if encoding.form == "union":
+    if encoding.target is not None:
+        return [(encoding.target(), plain)]
+    if encoding.form in ("union", "recursive"):
         return [(each, plain) for each in parts]  # At most one member matches the value's shape or tag.
     if not parts or type(plain) is not list:
         return []

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from raftcluster.codec import Value
@@ -14,12 +15,28 @@ from raftcluster.machine import Tables
 from raftcluster.objects.context import Context
 from raftcluster.objects.decorator_order import refuse_hidden_methods
 from raftcluster.objects.definition import Apply, Definition
-from raftcluster.objects.handle import Handle, ObjectHost
+from raftcluster.objects.handle import Handle, ObjectHost, TwoFormHandle
 from raftcluster.objects.random_numbers import Random
 from raftcluster.objects.row_format import TABLES
 from raftcluster.objects.rows import inspect_row
 from raftcluster.objects.table_type import Upgrades
 from raftcluster.objects.twins import twin_names, twin_of
+
+
+class _LateDefinition:
+    """Stands in for the definition of a class whose annotations name something further down, until its first use."""
+
+    def __init__(self, define: Callable[[], Definition]) -> None:
+        self._define = define
+
+    def __get__(self, instance: object, owner: type[Replicated]) -> Definition:
+        try:
+            definition = self._define()
+        except NameError as error:
+            remedy = "define or import it before the class is used, and not only for type checkers"
+            raise Rejected(f"{owner.__name__}: {error}", subject=owner.__name__, remedy=remedy) from None
+        definition.kind._definition = definition  # type: ignore[attr-defined]
+        return definition
 
 
 class Replicated:
@@ -31,7 +48,8 @@ class Replicated:
 
     `name` identifies the object's data in the cluster, so it must never change. A class without a name can only serve
     as a base class. When a command or the type of a table changes, add `version=2` and use a `Migration`. A class that
-    cannot be replicated raises `Rejected` when it is defined.
+    cannot be replicated raises `Rejected` when it is defined, or on its first use if an annotation names something that
+    is not defined by then.
 
     A new version that discards data must declare it: `dropped=["table", "table.field"]` lists the previous version's
     tables and fields by their stored names. A subclass of `Dict` or `Queue` whose item type has changed accepts
@@ -69,6 +87,7 @@ class Replicated:
     """
     __upgrades__: ClassVar[Upgrades] = {}
     """The class's `upgrade=` argument. Subclasses inherit it, just as they inherit the `upgrade=` of a table."""
+    __local_names__: ClassVar[Mapping[str, Any]]
     _definition: ClassVar[Definition]
     _context: Context
 
@@ -78,15 +97,20 @@ class Replicated:
         super().__init_subclass__()
         # If the class is defined in a function, its annotations may use that function's names. Keep these.
         frame = inspect.currentframe()
-        while frame is not None and frame.f_code.co_name == "__init_subclass__":
+        while frame is not None and frame.f_code.co_name.startswith(("__init_subclass__", "<generic parameters")):
             frame = frame.f_back
-        if frame is not None and frame.f_locals is not frame.f_globals:
-            cls.__local_names__ = {**frame.f_locals}  # type: ignore[attr-defined]
+        local_names = {} if frame is None or frame.f_locals is frame.f_globals else frame.f_locals
+        cls.__local_names__ = {**local_names}
         refuse_hidden_methods(cls)
         if upgrade is not None:
             cls.__upgrades__ = upgrade
         if name is not None:
-            cls._definition = Definition(cls, Replicated, name, version, dropped, cls.__upgrades__)
+            define = partial(Definition, cls, Replicated, name, version, dropped, cls.__upgrades__)
+            try:
+                cls._definition = define()
+            except NameError:
+                cls.__local_names__ = local_names  # Unlike the copy, this also gets the names that follow.
+                cls._definition = _LateDefinition(define)  # type: ignore[assignment]
             cls.name = name
             cls.schema = version
 
@@ -113,7 +137,9 @@ class Replicated:
             kind = type(self).__name__
             remedy = f'name it: class Mine({kind}, name="mine")'
             raise Rejected(f"{kind} has no name for its data in the cluster", subject=kind, remedy=remedy)
-        self.__dict__["_context"] = Handle(self._definition, host, consistency, deadline)
+        definition = self._definition
+        handle = Handle if definition.forms is None or host is None else TwoFormHandle
+        self.__dict__["_context"] = handle(definition, host, consistency, deadline)
 
     def __repr__(self) -> str:
         inherited = super().__repr__

@@ -9,7 +9,6 @@ This module is pure: it uses no clock and does no input or output.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from typing import Any
 
@@ -31,7 +30,7 @@ def safe_function(method: Signature, subject: str, *, has_mutable_values: bool) 
 
 def _with_own_defaults(method: Signature) -> Callable[..., Any]:
     function = method.function
-    _, *parameters = inspect.signature(function).parameters.values()
+    _, *parameters = method.python_signature.parameters.values()
     shared = [
         (position, each.name, encoding.decode, encoding.encode(each.default))
         for position, (each, encoding) in enumerate(zip(parameters, method.decoded, strict=True))

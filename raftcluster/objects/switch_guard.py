@@ -15,23 +15,26 @@ running when the command is sent, so two things can still go wrong:
 1. `next_objection` determines in advance that version 2 would reject this caller. `pinned` then ties the command to
    version 1, so that it is a no-op after the switch: see `consensus.pins`. A command with no such objection may run
    under either version.
-2. `with_result_check` withholds a result if an `upgrade=` lies between the version that produced it and the caller's
-   version. The caller gets `NotRepeatable`, which reports that the command was applied.
+2. `with_result_check` marks such a result, so that the handle converts it: see `earlier_results`. If the caller has no
+   conversion, it gets `NotRepeatable` instead, which reports that the command was applied.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 
 from raftcluster.codec import Value, plain_copy
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.error_classes import NOT_ENABLED
 from raftcluster.internal.host import PinnedCommand, Proposal
+from raftcluster.internal.retries.request_ids import ID_BYTES
 from raftcluster.internal.waiting.lines import NotRepeatable
 from raftcluster.objects.batch_command import batch_command, calls_in, is_batch, method_of
 from raftcluster.objects.caller_types import unpack_types
 from raftcluster.objects.catalog import Catalog
 from raftcluster.objects.definition import Definition
+from raftcluster.objects.earlier_results import marked
 from raftcluster.objects.fit import Misfit
 
 
@@ -77,7 +80,7 @@ class SwitchGuard:
 
     def _objection_of(self, later: Definition, command: Value, caller: bytes | None) -> str:
         name = method_of(command)
-        if caller is not None and (objection := later.objection_to(name, caller)):
+        if caller is not None and (objection := later.objection_to(command, caller)):
             return objection
         if name in later.methods and later.methods[name].changeable:
             copied = plain_copy(command)  # The check removes the notes, which the running version needs, too.
@@ -106,9 +109,34 @@ class SwitchGuard:
     def with_result_check(self, proposal: Proposal, definition: Definition, caller: bytes | None) -> Proposal:
         """Return the proposal with a callback that checks the result.
 
-        If the caller's version would misread the result, the caller receives an error instead. `definition` is the
-        running version of the class.
+        The result of an earlier version is marked if the caller can convert it. If the caller's version would misread
+        the result, the caller receives an error instead. `definition` is the running version of the class.
         """
+        checked = self._withholding_misread_result(proposal, definition, caller)
+        last_versions = [] if caller is None else sorted(unpack_types(caller).earlier_results)
+        if not last_versions or (proposal.id is None and definition.version > last_versions[-1]):
+            return checked
+        # The command may be applied on either side of the switch, and only its id tells on which.
+        request_id = proposal.id or os.urandom(ID_BYTES)
+
+        def on_result(result: Value, error: RaftclusterError | None) -> None:
+            last = 0 if error else next((each for each in last_versions if self._is_result_up_to(each, request_id)), 0)
+            if last:
+                proposal.callback(_with_marks(proposal.command, result, last), None)
+            else:
+                checked.callback(result, error)
+
+        return proposal._replace(id=request_id, callback=on_result)
+
+    def _is_result_up_to(self, last_version: int, request_id: bytes) -> bool | None:
+        """Return whether a version up to `last_version` produced the result of a request, or None if unknown."""
+        # The cluster may have skipped `last_version`.
+        for version in (last_version, max((each for each in self._versions if each <= last_version), default=0)):
+            if (is_before := self._is_before_switch(version, request_id)) is not None:
+                return is_before
+        return True if (self._running() or 0) <= last_version else None
+
+    def _withholding_misread_result(self, proposal: Proposal, definition: Definition, caller: bytes | None) -> Proposal:
         request_id = proposal.id
         name = method_of(proposal.command)
         if request_id is None or name not in definition.returned_tables:
@@ -122,9 +150,7 @@ class SwitchGuard:
 
         def on_result(result: Value, error: RaftclusterError | None) -> None:
             if error is None and _has_values(proposal.command, result):
-                is_old_result = self._is_before_switch(last_old_version, request_id)
-                if is_old_result is None and (self._running() or 0) <= last_old_version:
-                    is_old_result = True  # The switch has not happened yet.
+                is_old_result = self._is_result_up_to(last_old_version, request_id)
                 is_old_caller = caller_types.version <= last_old_version
                 if is_old_result is not None and is_old_result != is_old_caller:
                     result = None
@@ -152,6 +178,14 @@ def _has_values(command: Value, result: Value) -> bool:
         case [list(results), dict()] if is_batch(command):
             return any(each is not None for each in results)
     return result is not None
+
+
+def _with_marks(command: Value, result: Value, last_version: int) -> Value:
+    """Mark the result of a call, or that of each call of a batch, as one of an earlier version."""
+    match result:
+        case [list(results), dict(rejections)] if is_batch(command):
+            return [[marked(each, last_version) for each in results], rejections]
+    return result if is_batch(command) else marked(result, last_version)
 
 
 def _result_of_other_version(method: str) -> NotRepeatable:

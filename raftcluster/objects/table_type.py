@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.annotations import annotated_names
 from raftcluster.internal.machines.confinement import has_safe_defaults
 from raftcluster.machine import ReadTables
 from raftcluster.objects.copies import freezer_of
@@ -44,26 +45,27 @@ class TableType:
         self,
         name: str,
         version: int,
-        key: Any,
-        value: Any,
+        key: Encoding,
+        value: Encoding,
         upgrades: Upgrades,
         max_bytes: int,
         scope: Scope,
         label: str,
     ) -> None:
-        """Build the encodings for the arguments of a `Table` in the given `version` of its class.
+        """Describe a `Table` in the given `version` of its class.
 
-        `name` is the table's stored name. `label` identifies the table in `dropped=` paths.
+        `name` is the table's stored name. `label` identifies the table in `dropped=` paths. `scope` is that of the
+        class that declares the table.
 
         Raises:
-            Mismatch: A type cannot be encoded, or an upgrade is invalid.
+            Mismatch: The type of the keys or an upgrade is invalid.
         """
         self.name = name
         self.label = label
         self.prefix = table_prefix(name)
         self._version = version
-        self._keys = keys_of(encoding_of(key, scope))
-        self._value = encoding_of(value, scope)
+        self._keys = keys_of(key)
+        self._value = value
         self._encode = checking_encoder(self._value)
         self.freeze = freezer_of(self._value)
         """The function with which `copies` notices a change of a value, or None if the values are immutable."""
@@ -73,6 +75,8 @@ class TableType:
             _Upgrade(last_version, convert, _encoding_of_parameter(convert, scope))
             for last_version, convert in sorted(upgrades.items())
         ]
+        self.last_versions = sorted(upgrades)
+        """The last version of the class for each old type."""
         self.converted = max(upgrades, default=0)
         """The last version of the class whose rows an upgrade converts, or 0."""
         self.decoded = [self._value, *(each.old for each in self._upgrades)]
@@ -107,6 +111,13 @@ class TableType:
     def reader_of(self, version: int) -> Encoding:
         """Return the encoding that decodes rows written by class version `version`, before any upgrade is applied."""
         return next((each.old for each in self._upgrades if version <= each.last_version), self._value)
+
+    def converts_like(self, other: TableType, version: int) -> bool:
+        """Return whether both tables pass the values of this version through the same functions."""
+        ours, theirs = (
+            [each.convert for each in table._upgrades if version <= each.last_version] for table in (self, other)
+        )
+        return ours == theirs
 
     def to_key(self, key: object) -> bytes:
         """Encode a key in its stored form, which starts with the table's prefix."""
@@ -167,12 +178,16 @@ class TableType:
         try:
             if not self._upgrades:
                 return self._value.decode(plain)
-            upgrades = [each for each in self._upgrades if row_version <= each.last_version]
-            encoding = upgrades[0].old if upgrades else self._value
-            value = encoding.decode(plain)
+            value = self.reader_of(row_version).decode(plain)
         except Mismatch as error:
             raise self._unreadable(row, error) from None
-        for upgrade in upgrades:
+        return self.upgraded(value, row_version)
+
+    def upgraded(self, value: Any, version: int) -> Any:
+        """Pass a value that `reader_of(version)` has decoded through all upgrades since that version."""
+        for upgrade in self._upgrades:
+            if version > upgrade.last_version:
+                continue
             value = upgrade.convert(value)
             result = self._results_with_sets.get(upgrade.last_version)
             if result is not None and has_safe_defaults():
@@ -195,7 +210,7 @@ class TableType:
 
 def _encoding_of_parameter(upgrade: Callable[[Any], Any], scope: Scope) -> Encoding:
     """Return the encoding of an upgrade function's parameter, which is the old value type."""
-    hints = [hint for name, hint in scope.hints(upgrade).items() if name != "return"]
-    if len(hints) != 1:
+    names = [name for name in annotated_names(upgrade) if name != "return"]
+    if len(names) != 1:
         raise Mismatch("an upgrade function must accept the old value", "write a function with one annotated parameter")
-    return encoding_of(hints[0], scope)
+    return encoding_of(*scope.annotation(upgrade, names[0]))

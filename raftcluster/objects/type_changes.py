@@ -27,6 +27,7 @@ _LITERALS: Final = {
 _READERS: Final = {
     "list": ("list", "tuple"),
     "tuple": ("list", "tuple"),
+    "recursive": ("recursive",),
     "set": ("list", "tuple", "set", "frozenset"),
     "frozenset": ("list", "tuple", "set", "frozenset"),
 }

@@ -70,6 +70,8 @@ class ObjectUpkeep(Background):
         self._has_safe_defaults = has_safe_defaults
         # Screenings by object name. A host without a log needs none.
         self._screenings: dict[str, Screening] = {}
+        self.catalogs: dict[str, Catalog] = {}
+        """The catalog of each object, as it was last read."""
         # Objects whose running version had not been announced by every member when their catalog was last read.
         self._incomplete: set[str] = set()
         host.on_apply("cluster", self._on_cluster_command)
@@ -131,6 +133,9 @@ class ObjectUpkeep(Background):
 
     def _update_screening(self, name: str, catalog: Catalog) -> None:
         """Pass the catalog to the object's `Screening`, so that no command has to be held while the catalog is read."""
+        self.catalogs[name] = catalog
+        for definition in self._definitions[name].values():
+            definition.adopt(catalog)
         if name in self._screenings:
             self._screenings[name].note(catalog)
 

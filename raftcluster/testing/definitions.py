@@ -65,13 +65,13 @@ def _constant_names(statement: ast.stmt, constructors: set[str], known: set[str]
 
     Otherwise, and for any other kind of statement, return an empty set.
     """
-    is_alias = type(statement).__name__ == "TypeAlias"  # Python 3.11 lacks this class.
+    is_alias = isinstance(statement, ast.TypeAlias)
     if not is_alias and not isinstance(statement, ast.Assign | ast.AnnAssign):
         return set()
     nodes = list(ast.walk(statement))
     called = {ast.unparse(each.func).rpartition(".")[2] for each in nodes if isinstance(each, ast.Call)}
     bound = {each.id for each in nodes if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store)}
-    # Since Python 3.12, comprehension variables also count as global names.
+    # Comprehension variables also count as global names.
     has_known_names = is_alias or _global_names(statement) <= known | bound
     return bound if called <= constructors and has_known_names else set()
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ast
 import importlib.util
-import inspect
 import os
 import sys
 from contextlib import suppress
@@ -16,6 +15,7 @@ from functools import reduce
 from types import ModuleType
 from typing import Any, NamedTuple
 
+from raftcluster.internal.annotations import signature_of
 from raftcluster.machine import StateMachine
 from raftcluster.objects import Replicated
 from raftcluster.testing.definitions import definitions
@@ -96,7 +96,7 @@ def _is_literal(value: object) -> bool:
 
 def _has_parameters(kind: type) -> bool:
     try:
-        return bool(inspect.signature(kind).parameters)
+        return bool(signature_of(kind).parameters)
     except ValueError:  # Some built-in classes have no signature.
         return True
 

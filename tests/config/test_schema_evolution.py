@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import builtins
+import dataclasses
 import enum
 import math
 import os
@@ -109,6 +111,33 @@ def test_backward_compatible_schema_is_stored_unchanged(cluster, library, prefix
     config.register(prefix, define(library, {"size": (int, 1), "unused": (int, 1)}))
     config.register(prefix, second, version=2)
     assert (prefix, 2, document_of(second)) in config.schemas()
+
+
+def test_field_that_is_renamed_by_an_alias_shares_its_key_with_the_old_release(configs, library, prefix):
+    old, new = configs
+    renamed = msgspec.field(default=5.0, name="score") if library == "msgspec" else pydantic.Field(5.0, alias="score")
+    old.register(prefix, define(library, {"score": (float, 5.0)}))
+    assert new.register(prefix, define(library, {"threshold": (float, renamed)})) == 1
+    old.set(f"{prefix}/score", 8.0)
+    assert load(old, prefix).score == load(new, prefix).threshold == 8.0
+
+
+type Ports = dict[int, str]
+
+
+@dataclasses.dataclass(frozen=True)
+class Relay:
+    host: str = "localhost"
+    ports: Ports = dataclasses.field(default_factory=dict)
+
+
+def test_dataclass_with_an_alias_is_a_type_of_settings(configs, prefix):
+    typed, other = configs
+    typed.register(prefix, Relay)
+    other.set(f"{prefix}/ports", getattr(builtins, "frozendict", dict)({"25": "smtp"}))
+    assert load(typed, prefix) == Relay(ports={25: "smtp"})
+    with pytest.raises(InvalidValue, match="not the key 'smtp'"):
+        other.set(f"{prefix}/ports", {"smtp": "25"})
 
 
 def test_changing_the_type_of_a_field_requires_renaming_it(configs, library, prefix):

@@ -222,7 +222,6 @@ def test_return_type_error_includes_the_command_name():
         ("@command\n def f(self, *users: str) -> None: ...", "accept a list"),
         ("@command\n def f(self, limit: int = None) -> None: ...", "f: limit: None where int"),
         ("@read\n def f(self) -> complex: ...", "complex cannot be encoded.*dataclasses"),
-        ("@read\n def f(self) -> 'Later': ...", "'Later' is not defined.*define or import it before"),
         ("@command\n def apply(self) -> None: ...", "apply: .*rename it"),
         ("rows = Table()", r"rows: its types are missing.*Table\(int\)"),
         ("rows = Table(int, key=bool)", "a key cannot be bool"),

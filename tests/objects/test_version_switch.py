@@ -132,7 +132,7 @@ def test_upgrade_rejects_only_incompatible_in_flight_commands(cluster):
 
 
 @pytest.mark.nightly
-def test_retry_never_returns_a_result_from_another_class_version(cluster):
+def test_retry_gets_the_result_of_another_class_version_only_converted(cluster):
     def attempt(handle, key):
         with once(key):
             handle.set(key, 5)
@@ -143,7 +143,7 @@ def test_retry_never_returns_a_result_from_another_class_version(cluster):
             attempt(handle, key)
 
     assert attempt(Sizes(cluster[2]), "early") == 5
-    assert_withheld(Sizes2(cluster[0]), "early")
+    assert attempt(Sizes2(cluster[0]), "early") == 5120
     with once("batch"):
         assert batch_of(Sizes(cluster[0]).setdefault, "batch", 5).call() == [5]
     upgrade(cluster, 2)
@@ -153,7 +153,7 @@ def test_retry_never_returns_a_result_from_another_class_version(cluster):
     for host in (cluster[0], cluster[1], cluster.worker(1)):
         assert attempt(Sizes(host), "early") == 5
         assert attempt(Sizes2(host), "late") == 5
-        assert_withheld(Sizes2(host), "early")
+        assert attempt(Sizes2(host), "early") == 5120
         assert_withheld(Sizes(host), "late")
         with once("batch"), pytest.raises(OutcomeUnknown, match="the class that first sent it"):
             batch_of(Sizes2(host).setdefault, "batch", 5).call()

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from raftcluster import Rejected
 from raftcluster.objects import Counter, Dict, Queue, RateLimit, Replicated, Set, Table, command, read
-from tests.released.releases import AFTER_1_0, SINCE_0_3, SINCE_0_4, SINCE_0_8
+from tests.released.releases import AFTER_1_0, AFTER_2_0, SINCE_0_3, SINCE_0_4, SINCE_0_8
 
 YEAR = 365 * 86_400.0
 
@@ -136,6 +136,8 @@ def modules(release: str) -> list[ModuleType]:
         names.append("objects_of_0_8")
     if release in AFTER_1_0:
         names.append("objects_of_2_0")
+    if release in AFTER_2_0:
+        names.append("objects_of_3_0")
     return [import_module(f"tests.released.{name}") for name in names]
 
 

@@ -45,6 +45,8 @@ SINCE_0_8 = since("0.8.0")
 """The releases that have `objects_of_0_8`."""
 AFTER_1_0 = since("1.0.0")[1:]
 """The releases that have `objects_of_2_0`."""
+AFTER_2_0 = since("2.0.1")[1:]
+"""The releases that have `objects_of_3_0`."""
 
 _FEATURES_BEFORE_1_0 = {
     "0.1.0-later": """
