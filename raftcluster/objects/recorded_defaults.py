@@ -51,12 +51,12 @@ def defaults_within(encoding: Encoding) -> Iterator[tuple[Path, bytes]]:
     """Yield the path and the packed default of each field within a type that has a constant default."""
     for name, value in encoding.defaults.items():
         yield [name], pack(value)
-    for steps, inner in _steps_into(encoding):
+    for steps, inner in steps_into(encoding):
         for path, packed in defaults_within(inner):
             yield [*steps, *path], packed
 
 
-def _steps_into(encoding: Encoding) -> list[tuple[Path, Encoding]]:
+def steps_into(encoding: Encoding) -> list[tuple[Path, Encoding]]:
     """Return the types directly within a type, each with the steps that lead to it."""
     if encoding.fields is not None:
         return [([name], each) for name, each in encoding.fields.items()]
@@ -112,11 +112,19 @@ def complete_row(tables: ReadTables, key: bytes, row: bytes | None, latest_versi
 
 
 def _fill(plain: Value, path: Path, default: bytes) -> None:
+    *steps, field = path
+    for each in values_at(plain, steps):
+        if type(each) is dict and type(field) is str and field not in each:
+            each[field] = unpack(default)
+
+
+def values_at(plain: Value, path: Path) -> list[Value]:
+    """Return the parts of an unpacked value to which `path` leads."""
+    if not path:
+        return [plain]
     step, *rest = path
     inner = []
     if type(plain) is dict and type(step) is str:
-        if not rest and step not in plain:
-            plain[step] = unpack(default)
         inner = [plain.get(step)]
     elif type(plain) is list:
         if step is None:
@@ -125,9 +133,7 @@ def _fill(plain: Value, path: Path, default: bytes) -> None:
             inner = plain[step : step + 1]
         elif step == plain[:1]:
             inner = plain[1:]
-    if rest:
-        for each in inner:
-            _fill(each, rest, default)
+    return [found for each in inner for found in values_at(each, rest)]
 
 
 def _recorded(tables: ReadTables, prefix: bytes, row_version: int) -> list[tuple[Path, bytes]]:

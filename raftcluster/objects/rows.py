@@ -301,6 +301,25 @@ class ObjectRows:
             index.gaps.clear()  # They are empty now, and each later write into one would split it.
         return has_more
 
+    def stored_page(self, table: str, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
+        """Return as many rows of a stored table as one sweep may handle, including expired ones."""
+        return _cut_to_page(self.tables.scan(table, start, stop, OBJECT_SWEEP_ROWS), OBJECT_PAGE_BYTES)
+
+    def erase(self, table: str, prefix: bytes, key: bytes) -> None:
+        """Delete a row or a retained change of a dropped table, which is no longer watched."""
+        self.tables.put(FACTS, prefix, _COUNTS.pack(self._counts(prefix).rows, 0, 0, 0))
+        if table == ROWS:
+            self.write(prefix, key, None)
+        else:
+            self.tables.delete(table, key)
+
+    def replace_change(self, prefix: bytes, key: bytes, change: bytes) -> None:
+        """Replace the retained change under `key`."""
+        counts = self._counts(prefix)
+        size = counts.change_bytes + len(change) - len(self.tables.get(CHANGES, key) or b"")
+        self.tables.put(CHANGES, key, change)
+        self.tables.put(FACTS, prefix, _COUNTS.pack(*counts._replace(change_bytes=size)))
+
     @contextmanager
     def savepoint(self) -> Iterator[None]:
         """Undo the writes of the `with` block if it raises.

@@ -14,6 +14,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement, Catalog, Signatures
 from raftcluster.objects.definition import ANNOUNCE, DEFAULTS, SWEEP, Definition
+from raftcluster.objects.dropped_data import is_deleted
 from raftcluster.objects.recorded_defaults import FIELD_DEFAULTS, FieldDefault, unrecorded
 from raftcluster.objects.rows import ObjectRows
 from raftcluster.objects.screening import Screening
@@ -46,6 +47,7 @@ class ObjectUpkeep(Background):
         members: ReadMembers,
         is_leader: Callable[[], bool],
         has_safe_defaults: Callable[[], bool],
+        has_consistent_results: Callable[[], bool],
     ) -> None:
         """Set up the thread without starting it. `start` does that.
 
@@ -56,6 +58,7 @@ class ObjectUpkeep(Background):
             members: Reads the cluster's members.
             is_leader: Returns whether this node is the leader.
             has_safe_defaults: Returns whether the cluster has enabled the feature `raftcluster.safe-defaults`.
+            has_consistent_results: Likewise for `raftcluster.consistent-results`.
         """
         super().__init__("objects", is_needed=bool(definitions))
         # Set if membership may have changed since the last step.
@@ -68,6 +71,9 @@ class ObjectUpkeep(Background):
         self._members = members
         self._is_leader = is_leader
         self._has_safe_defaults = has_safe_defaults
+        self._has_consistent_results = has_consistent_results
+        # The (object, running version, path) of each entry of a `dropped=` whose data is known to be deleted.
+        self._deleted: set[tuple[str, int, str]] = set()
         # Screenings by object name. A host without a log needs none.
         self._screenings: dict[str, Screening] = {}
         self.catalogs: dict[str, Catalog] = {}
@@ -98,8 +104,10 @@ class ObjectUpkeep(Background):
         return self._for_each_object(announce_if_migrating)
 
     def _sweep_all(self) -> None:
-        """If this node is the leader, propose commands that remove the expired rows."""
+        """If this node is the leader, propose commands that remove the expired rows and the dropped data."""
         self._for_each_object(self._sweep)
+        if self._is_leader() and self._has_consistent_results():
+            self._for_each_object(self._delete_dropped)
 
     def _step(self) -> float:
         if self._members_changed.is_set():
@@ -183,6 +191,22 @@ class ObjectUpkeep(Background):
         definitions = sorted(self._definitions[name].items())
         defaults = [each for _, definition in definitions for each in definition.field_defaults(versions)]
         return self._host.query(name, lambda tables, _: unrecorded(tables, defaults)) if defaults else []
+
+    def _delete_dropped(self, name: str) -> None:
+        """Delete a part of the data that the running version, or an earlier one of its chain, has dropped."""
+        running = self._running_version(name) or 0
+        paths = [
+            path for version, each in self._definitions[name].items() if version <= running for path in each.dropped
+        ]
+        for path in paths:
+            if (name, running, path) not in self._deleted:
+                self._delete_part(name, running, path)
+
+    def _delete_part(self, name: str, running: int, path: str) -> None:
+        if self._host.query(name, lambda tables, _: is_deleted(tables, running, path)):
+            self._deleted.add((name, running, path))
+        elif self._host.propose(name, [SWEEP, path]):
+            self.wake()
 
     def _sweep(self, name: str) -> None:
         is_due = self._is_leader() and self._host.query(name, lambda tables, now: ObjectRows(tables, now).due(1))
