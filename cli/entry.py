@@ -11,17 +11,22 @@ import signal
 import sys
 from typing import Any
 
+may_start_over = False
+"""True if the process runs only `serve`, which may therefore replace it by a new one with the same command line."""
+
 
 def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> Any:
     """Run the command in `sys.argv`, and exit. Call it from the main thread of a process that does nothing else.
 
     A program that loads this entry point may pass the arguments of a click command. With `args`, it keeps its handlers.
     """
+    global may_start_over
     # On other systems, `main` reports an error.
     if args is None and sys.platform == "linux":
         # If the parent ignores SIGCHLD, this process does too, and every program that it runs would seem to succeed.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         if command_name(sys.argv[1:]) == "serve":
+            may_start_over = True
             # `serve` replaces these handlers before it starts anything that it would have to close or undo.
             for number in (signal.SIGTERM, signal.SIGINT):
                 signal.signal(number, lambda *_: os._exit(0))

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import os
 import signal
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Mapping, Sized
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -16,12 +17,13 @@ from click.core import ParameterSource
 
 import raftcluster
 from raftcluster.assembly import defaults
-from raftcluster.cli import output
+from raftcluster.cli import entry, output
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.errors import Rejected
 from raftcluster.internal.private import internals
+from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.internal.system.variables import without_comment
@@ -254,6 +256,9 @@ def serve(
     """
     wants_firewall = _wants_firewall(firewall, no_firewall)
     click.get_current_context().with_resource(logging_to_stderr(log_level))
+    variables = dict(os.environ)  # `Service` removes the one with systemd's socket.
+    if app is not None:
+        _start_over_with_hash_seed(variables)
     log = logging.getLogger("raftcluster.service")
     settings |= prepare_process(data_directory(), app)
     _report_mistaken_variables(settings, log)
@@ -278,6 +283,8 @@ def serve(
     signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
     if not service.form():
         return
+    if app is not None:  # A host that has just founded or joined its cluster had no seed before.
+        _start_over_with_hash_seed(variables, signals)
     if wants_firewall is not None:
         raftcluster.set_firewall(data_directory(), wants_firewall, progress=log.warning)
     if listen or advertise:  # This comes second, because the new address may need the firewall.
@@ -292,6 +299,36 @@ def serve(
         if signals or not internals(service.node).is_leaving():
             return
         log.info("restarting as a cluster of one")
+
+
+def _start_over_with_hash_seed(variables: Mapping[str, str], signals: Sized = ()) -> None:
+    """Replace this process by one with the cluster's hash seed, unless it has that seed or cannot get it.
+
+    `variables` is the environment with which it was started, and `signals` are the stop signals that have arrived.
+    """
+    if not entry.may_start_over or (record := _missing_hash_seed(data_directory())) is None:
+        return
+    # The new process unblocks them once it has handlers, so no stop is lost.
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
+    if signals:
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+        return
+    click.get_current_context().close()  # This writes the queued log records.
+    program = len(sys.orig_argv) - len(sys.argv)
+    options, environment = hash_seed.with_seed(record, sys.orig_argv[1:program], variables)
+    os.execve(sys.executable, [sys.executable, *options, *sys.orig_argv[program:]], environment)
+
+
+def _missing_hash_seed(directory: Path) -> bytes | None:
+    """Return the record of the hash seed with which this process should start over, or None if it should go on."""
+    hash_seed.note_start(directory)
+    if not hash_seed.is_open():
+        return None
+    if (record := hash_seed.read(directory)) is not None:
+        return record
+    from raftcluster.lifecycle.seed_exchange import obtain  # Slow, and needed only at the first start.
+
+    return obtain(directory)
 
 
 def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:

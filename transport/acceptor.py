@@ -181,6 +181,7 @@ class Acceptor:
         """Return this node's hello for a peer that has no certificate."""
         hello = self._trust.hello(JOIN)
         hello.pop(handshake.ROSTER, None)  # An attacker could use it to test guesses of the secret.
+        hello.pop(handshake.HASH_SEED, None)
         return hello
 
     @contextmanager

@@ -18,7 +18,7 @@ from raftcluster.internal.closing import closed_on_error, open_descriptor
 from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.internal.system import forks
+from raftcluster.internal.system import forks, hash_seed
 from raftcluster.server.stoppable import LOOK_SECONDS, EndReason
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.transport import interpreter
@@ -39,10 +39,15 @@ _STANDARD_STREAMS: Final = 3
 class NodeProcess:
     """A child process that runs a node. A thread reads its reports, and sets the public attributes."""
 
-    def __init__(self, directory: str, supervisor: Supervisor) -> None:
-        """Start the process, which then waits for the message `start`. Raises `Refusal` if it cannot be started."""
+    def __init__(self, directory: str, supervisor: Supervisor, seed: bytes | None) -> None:
+        """Start the process, which then waits for the message `start`. Raises `Refusal` if it cannot be started.
+
+        `seed` is the record of the `hash_seed` with which it runs, if any.
+        """
         self.parent = os.getpid()
         self.has_started = False
+        self.has_obtained_seed = False
+        """True if the process exits without starting the node, so that another one can start with the hash seed."""
         self.postfix_line: str | None = None
         self.start_is_over = threading.Event()
         """Set when the node has started, or its process has exited."""
@@ -58,12 +63,15 @@ class NodeProcess:
         self._supervisor = supervisor
         self._is_released = False
         try:
-            self._start(interpreter.command_with_own_imports(PROGRAM))
+            self._start(interpreter.command_with_own_imports(PROGRAM), seed)
         except OSError as error:
             remedy = interpreter.REMEDY if error.filename else ""
             raise Refusal(f"cannot start the node's process: {error}", subject="interpreter", remedy=remedy) from error
 
-    def _start(self, command: list[str]) -> None:
+    def _start(self, command: list[str], seed: bytes | None) -> None:
+        environment = None
+        if seed is not None:
+            command[1:-1], environment = hash_seed.with_seed(seed, command[1:-1], os.environ)
         with ExitStack() as until_release, ExitStack() as until_read, ExitStack() as until_started:
             # Both ends of this pipe stay open: closing either would release the lock, and a write cannot raise SIGPIPE.
             standard_input, self._orders = _pipe(until_release, until_release)
@@ -72,6 +80,7 @@ class NodeProcess:
             # In a session of its own, the child gets no signal from the terminal, such as Ctrl-C or Ctrl-Z.
             self._process = subprocess.Popen(
                 [*command, str(reporting), self._directory],
+                env=environment,
                 stdin=standard_input,
                 pass_fds=[reporting],
                 start_new_session=True,
@@ -154,6 +163,8 @@ class NodeProcess:
                 log_relay.relay(value)
             case "notify":
                 self._supervisor.notify(value)
+            case "again":
+                self.has_obtained_seed = True
             case "started":
                 self.postfix_line = value
                 self.has_started = True

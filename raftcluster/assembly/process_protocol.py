@@ -33,7 +33,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.reporting.exception_texts import described, text_of
 
-Kind = Literal["start", "stop", "close", "log", "notify", "started", "ended", "closed"]
+Kind = Literal["start", "stop", "close", "log", "notify", "again", "started", "ended", "closed"]
 
 
 def send(descriptor: int, kind: Kind, value: object = None) -> None:

@@ -16,13 +16,15 @@ from typing import Any, Final
 
 from raftcluster.assembly import process_protocol, service_process, watchdog
 from raftcluster.assembly.service import Service
+from raftcluster.errors import Unavailable
 from raftcluster.internal.concurrency.threads import log_error, run_on_thread
 from raftcluster.internal.private import internals
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.reporting.loggers import QueuedHandler, get_logger
-from raftcluster.internal.system import forks
+from raftcluster.internal.system import forks, hash_seed
 from raftcluster.internal.system.launcher import lock_holder
+from raftcluster.lifecycle import seed_exchange
 from raftcluster.lifecycle.last_failure import noting_failure
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.transport import interpreter
@@ -118,12 +120,20 @@ class ServiceChild:
         log_relay.set_levels(start["levels"])
         run_on_thread("raftcluster-orders", self._follow_orders).add_done_callback(log_error)
         path = Path(start["directory"])
+        hash_seed.note_start(path)
         with noting_failure(path):
             arguments = self._prepare(path, start["app"]) | process_protocol.revive_arguments(start["arguments"])
             self._service = service = _RelayingService(path, self._parent, arguments)
         self._wait_for_directory(path)
         if self._is_stopped:  # The order came before there was a service.
             service.stop()
+        if start["needs_seed"]:
+            with noting_failure(path):
+                if not service.form():
+                    raise Unavailable("stopped before the cluster was formed", subject=str(path))
+            if not self._is_stopped and (hash_seed.read(path) or seed_exchange.obtain(path)):
+                self._parent.send("again")
+                return
         with service:
             self._has_started = True
             self._parent.send("started", service.postfix_line)

@@ -19,6 +19,7 @@ from raftcluster.calls.socket_path import WORKERS
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.system import hash_seed
 from raftcluster.server.stoppable import EndReason, Stoppable
 from raftcluster.server.supervisor import Supervisor
 
@@ -128,9 +129,15 @@ class ServiceProcess(Stoppable):
             )
         self._renew_queue()
         worker = Worker(self._workers)  # Like the child, it takes a relative path from the present working directory.
-        child = NodeProcess(self._path, self._supervisor)
+        uses_seed = self._app is not None and hash_seed.is_open()
+        seed = hash_seed.read(self._path) if uses_seed else None
+        child = NodeProcess(self._path, self._supervisor, seed)
         try:
-            self._wait_for_start(child)
+            self._wait_for_start(child, needs_seed=uses_seed and seed is None)
+            if child.has_obtained_seed:
+                child.release()
+                child = NodeProcess(self._path, self._supervisor, hash_seed.read(self._path))
+                self._wait_for_start(child, needs_seed=False)
             with suppress(RaftclusterError):  # If the node has died already, `wait` reports that.
                 worker.about()  # The worker learns `on_unavailable`, in case the node dies before the first check.
         except BaseException:
@@ -142,14 +149,14 @@ class ServiceProcess(Stoppable):
         self.worker = worker
         return self
 
-    def _wait_for_start(self, child: NodeProcess) -> None:
-        start = {"directory": self._path, "app": self._app, "arguments": self._arguments}
+    def _wait_for_start(self, child: NodeProcess, *, needs_seed: bool) -> None:
+        start = {"directory": self._path, "app": self._app, "arguments": self._arguments, "needs_seed": needs_seed}
         child.send("start", {**start, "levels": log_relay.verbose_levels()})
         while self._stop.empty() and not child.start_is_over.wait(_STOP_LOOK_SECONDS):
             pass
         if not child.start_is_over.is_set():
             child.stop_starting()
-        if not child.has_started:
+        if not child.has_started and not child.has_obtained_seed:
             assert child.failure is not None
             raise child.failure
 

@@ -32,7 +32,7 @@ from raftcluster.machine import Tables
 _RESULT: Final = b"result/"
 _STAMP: Final = b"stamp/"
 _AFTER_STAMPS: Final = b"stamp0"
-_TOTAL: Final = b"total"
+TOTAL: Final = b"total"
 _STAMP_KEY_BYTES: Final = len(_STAMP) + STAMP_BYTES + ID_BYTES
 _KEY_BYTES: Final = len(_RESULT) + ID_BYTES + _STAMP_KEY_BYTES
 """Size of the two keys of one result."""
@@ -81,7 +81,7 @@ class ChosenResults:
 
     def load(self) -> None:
         """Replace the in-memory state with the contents of the tables."""
-        total = self._tables.get(Ring.TABLE, _TOTAL)
+        total = self._tables.get(Ring.TABLE, TOTAL)
         self._total = 0 if total is None else unpack(total)
         self._oldest = next(iter(self._stamp_keys(_STAMP, 1)), None)
 
@@ -130,7 +130,7 @@ class ChosenResults:
 
     def _set_total(self, total: int) -> None:
         self._total = total
-        self._tables.put(Ring.TABLE, _TOTAL, pack(total))
+        self._tables.put(Ring.TABLE, TOTAL, pack(total))
 
 
 def _stamp_key(stamp: int, ident: bytes) -> bytes:
@@ -155,7 +155,7 @@ def _is_row(key: bytes, value: bytes) -> bool:
         return len(key) == _STAMP_KEY_BYTES and not value
     match unpack(value, limit_bytes=limits.VALUE_BYTES):
         case int():
-            return key == _TOTAL
+            return key == TOTAL
         case [str(), str(), int(), bytes(packed), *more] if _are_optional_fields(more):
             return key[:-ID_BYTES] == _RESULT and are_results(unpack_items(packed, [UNREADABLE]))
     return False

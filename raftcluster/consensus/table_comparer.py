@@ -14,9 +14,9 @@ Equal logs produce equal tables only as long as `apply` is deterministic and dis
 A digest depends only on the rows at that index, so checkpoints, restarts and snapshots do not affect it, and nothing is
 stored. The work of a round is bounded, whatever the load and the size of the tables.
 
-Two things never decide an exclusion. One is a difference in the ring of results, which may only mean that an upgrade
-reworded a rejection. The other is a table that was *copied* from a snapshot, which inherits any damage from its source.
-Such a table counts toward a majority only after a whole pass on which all voters agreed.
+Two things never decide an exclusion. One is a difference in the ring of results, which may only mean that one host
+could not run a command that writes nothing. The other is a table that was *copied* from a snapshot, which inherits any
+damage from its source. Such a table counts toward a majority only after a whole pass on which all voters agreed.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from raftcluster.codec import pack
+from raftcluster.consensus.comparable_rows import comparable
 from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.messages import Compare, Digests, Span
@@ -226,7 +227,15 @@ class TableComparer:
 
     def _digest(self, span: KeySpan) -> bytes | None:
         """Return the digest of the rows in `span`, or None if this node's application does not have that table."""
-        return _digest_of(self._rows(span)) if span.table in self._cursors else None
+        return self._digest_of(span.table, self._rows(span)) if span.table in self._cursors else None
+
+    def _digest_of(self, table: str, rows: list[Row]) -> bytes:
+        """Return a short digest of `rows`, which is empty if there are none."""
+        if not rows:
+            return b""
+        if self._replica.applier.has_consistent_results:
+            rows = comparable(table, rows)
+        return hashlib.sha256(pack(rows)).digest()[: limits.COMPARE_DIGEST_BYTES]
 
     def _rows(self, span: KeySpan) -> list[Row]:
         """Return the rows in `span` as of the applied index, up to the row and size limits of a digest."""
@@ -317,7 +326,7 @@ class TableComparer:
             if room <= 0 or room_bytes <= 0:
                 last_key, _ = rows[-1]
                 stop = last_key + b"\0"
-            found[KeySpan(table, start, stop)] = _digest_of(rows)
+            found[KeySpan(table, start, stop)] = self._digest_of(table, rows)
             if stop is not None:
                 break
         return found
@@ -334,7 +343,7 @@ class TableComparer:
             span = KeySpan(table, key, key + b"\0")
             rows = self._rows(span)
             room_bytes -= size_of(rows)
-            found[span] = _digest_of(rows)
+            found[span] = self._digest_of(table, rows)
         return found
 
     def _on_digests(self, peer: str, message: Digests) -> None:
@@ -381,14 +390,6 @@ class TableComparer:
         members = (voters | nodes) - excluded
         self._suspects = _distinct(found, members)
         self.undecided = [each for each in self._suspects if each.span in earlier]
-
-
-def _digest_of(rows: list[Row]) -> bytes:
-    """Return a short digest of `rows`, which is empty if there are none."""
-    if not rows:
-        return b""
-    digest = hashlib.sha256(pack(rows)).digest()
-    return digest[: limits.COMPARE_DIGEST_BYTES]
 
 
 def _disagreements(finished: _Round, nodes: set[str], earlier: Mapping[KeySpan, Disagreement]) -> list[Disagreement]:

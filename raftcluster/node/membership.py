@@ -118,6 +118,7 @@ class NodeMembership:
             linked=lambda: voters.quorum().up,
             catching_up=catching_up,
             form=self._inviter.answer if self._inviter else None,
+            hash_seed=lambda: replication.seed.record,
         )
         self.certs = Certs(host, directory.path, self._admission, lambda: replication.machines_hello, voters.quorum)
 

@@ -20,6 +20,7 @@ from raftcluster.extension import Histogram
 from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
+from raftcluster.lifecycle.seed_exchange import SeedKeeper
 from raftcluster.membership.joining.node_record import REJOINED, has_mail, mail_field
 from raftcluster.membership.state.tables import ClusterTables
 from raftcluster.membership.trust.keystore import Keystore
@@ -87,6 +88,8 @@ class Replication:
 
         self.runtime = Runtime(self.mesh, facts["node_id"], facts["name"])
         """Runs the tick thread, which drives the replica."""
+        self.seed = SeedKeeper(directory, self.mesh)
+        self.runtime.on_hello = self.seed.on_hello
         self._fetcher = SnapshotFetcher(
             self.mesh.open_stream, directory.path / SPOOL, storage.tables, self.runtime.post
         )
@@ -123,6 +126,7 @@ class Replication:
     def start(self, dispatcher: Dispatcher) -> None:
         """Start the tick thread. The caller must have started the mesh, and stops the thread with `runtime.stop`."""
         machine_record.write(self._storage.directory, self._record)  # This must precede the first entry.
+        self.seed.store()
         # Tables that contain this node's own admission contain everything that the cluster had stored before it.
         has_data = self.replica.me in ClusterTables(self.replica.applier.tables("cluster")).members()
         self.runtime.start(self.replica, dispatcher, has_data=has_data)

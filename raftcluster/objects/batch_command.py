@@ -27,9 +27,9 @@ from raftcluster.codec import Value, pack
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.error_classes import REFUSALS
-from raftcluster.internal.machines.confinement import HOST_FAULTS
+from raftcluster.internal.machines.confinement import HOST_FAULTS, has_consistent_results, may_depend_on_host
 from raftcluster.internal.machines.feature_gate import CORE_FEATURES
-from raftcluster.internal.machines.machine_parts import stored_texts
+from raftcluster.internal.machines.machine_parts import TEXT_BYTES, stored_texts
 from raftcluster.objects.encoding import Encoding
 from raftcluster.objects.methods import Signature
 
@@ -56,6 +56,7 @@ _SUFFIX: Final = ".batch"
 It lets the cluster detect that the same request id was used for both a batch and a single call.
 """
 _NUMBER_BYTES: Final = 9
+_LONGEST_REFUSAL_BYTES: Final = len(pack(["x" * each for each in TEXT_BYTES]))
 _NUMBERS: Final = frozenset({type(None), bool, int, float})
 """Types that pack to at most `_NUMBER_BYTES`, so their size can be counted without packing."""
 
@@ -167,8 +168,10 @@ class BatchExecution:
                 self._run_group(count, columns)
             except HOST_FAULTS:
                 raise
-            except BaseException:  # noqa: BLE001 - The call is sent again by itself, and its caller then gets the error.
-                break
+            except BaseException as error:
+                if may_depend_on_host(error) and has_consistent_results():
+                    raise  # The other nodes may have run the remaining calls, so these must not be sent again.
+                break  # The call is sent again by itself, and its caller then gets the error.
             if len(self._results) < end:
                 break
         return [self._results, self._rejections]
@@ -205,7 +208,11 @@ class BatchExecution:
     def _record_rejection(self, error: RaftclusterError) -> bool:
         """Record `error` as the outcome of the next call. Return False if it does not fit in the result."""
         texts = stored_texts(error)
-        self._bytes += _NUMBER_BYTES + len(pack(texts))
+        size = len(pack(texts))
+        if error.__context__ is not None and has_consistent_results():
+            # It may quote the other exception, whose wording on this host must not decide where the batch ends.
+            size = _LONGEST_REFUSAL_BYTES
+        self._bytes += _NUMBER_BYTES + size
         if self._bytes > OUTCOME_BYTES:
             return False
         self._rejections[len(self._results)] = texts

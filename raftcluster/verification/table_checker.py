@@ -19,6 +19,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.consensus.chosen_results import inspect_row
+from raftcluster.consensus.comparable_rows import comparable
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import RaftclusterError, StorageFailed, Unavailable
 from raftcluster.internal import limits
@@ -37,6 +38,9 @@ VERIFY_TROUBLES: Final = 100
 
 Inspect = Callable[[str, bytes, bytes], None]
 """A row inspector. It takes the table's name (without the machine), key and value, and raises for an invalid row."""
+Form = Callable[[str, list[Row]], list[Row]]
+"""A function that returns rows of the named table in the form in which they are compared."""
+type _Box = SimpleQueue[tuple[Image, Form] | RaftclusterError]
 
 MARK_BYTES: Final = 16
 MARK_SECONDS: Final = 30.0
@@ -65,6 +69,7 @@ class TableChecker:
         log: Log,
         inspectors: Mapping[str, Inspect],
         rest: Callable[[float], None],
+        has_consistent_results: Callable[[], bool] = lambda: True,
     ) -> None:
         """Prepare the checker.
 
@@ -72,13 +77,15 @@ class TableChecker:
             entry, image: Return the log entry, or an image of the tables, at a log index. Called on the tick thread.
             inspectors: The row inspector of each state machine, by machine name.
             rest: Sleeps for the given number of seconds, and raises `Unavailable` when the node closes.
+            has_consistent_results: Returns whether all members compare `comparable` rows. Called on the tick thread.
         """
+        self._has_consistent_results = has_consistent_results
         self._entry = entry
         self._image = image
         self._log = log
         self._inspectors = inspectors
         self._sleep = rest
-        self._armed: dict[bytes, SimpleQueue[Image | RaftclusterError]] = {}
+        self._armed: dict[bytes, _Box] = {}
 
     def on_applied(self, index: int) -> None:
         """Take an image if the entry just applied at `index` contains a mark that a check is waiting for."""
@@ -91,7 +98,7 @@ class TableChecker:
                 if box is None:  # The check has ended in the meantime.
                     continue
                 try:
-                    box.put(self._image(index))
+                    box.put((self._image(index), comparable if self._has_consistent_results() else _as_stored))
                 except RaftclusterError as error:
                     box.put(error)
 
@@ -104,21 +111,21 @@ class TableChecker:
         Raises:
             Unavailable: The mark is not applied within `seconds`, or the node closes.
         """
-        box: SimpleQueue[Image | RaftclusterError] = SimpleQueue()
+        box: _Box = SimpleQueue()
         self._armed[mark] = box
         try:
             yield {"armed": True}
-            image = self._wait(box, time.monotonic() + seconds)
+            image, form = self._wait(box, time.monotonic() + seconds)
         finally:
             self._armed.pop(mark, None)  # A late image is freed along with its box.
         with closing(image):
             yield {"index": image.index}
             if wanted is None:
-                yield from check_image(image, self._log.scrub, self._inspectors, self._sleep)
+                yield from check_image(image, self._log.scrub, self._inspectors, self._sleep, form)
             else:
-                yield from _wanted_rows(image, wanted, self._sleep)
+                yield from _wanted_rows(image, wanted, self._sleep, form)
 
-    def _wait(self, box: SimpleQueue[Image | RaftclusterError], end: float) -> Image:
+    def _wait(self, box: _Box, end: float) -> tuple[Image, Form]:
         while (left := end - time.monotonic()) > 0:
             self._sleep(0.0)
             try:
@@ -140,8 +147,16 @@ def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
     return {**found, Ring.MACHINE: inspect_row}
 
 
+def _as_stored(table: str, rows: list[Row]) -> list[Row]:
+    return rows
+
+
 def check_image(
-    image: Image, scrub_log: Callable[[], int], inspectors: Mapping[str, Inspect], rest: Callable[[float], None]
+    image: Image,
+    scrub_log: Callable[[], int],
+    inspectors: Mapping[str, Inspect],
+    rest: Callable[[float], None],
+    form: Form = _as_stored,
 ) -> Iterator[Value]:
     """Check the tables in `image` and the log, and yield the frames of the answer that follow its `index` frame.
 
@@ -158,7 +173,7 @@ def check_image(
             try:
                 for _, rows in chunks:
                     last = rows[-1][0]
-                    found += map(list, ranges.add(rows))
+                    found += map(list, ranges.add(form(table, rows)))
                     _inspect(table, rows, inspectors, damage)
                     if len(found) >= PIECE_RANGES or (found and time.monotonic() > sent_at + PIECE_SECONDS):
                         yield {"table": table, "ranges": found}
@@ -183,7 +198,9 @@ def check_image(
     yield {"entries": entries, "troubles": [list(each) for each in damage.troubles], "more": damage.more}
 
 
-def _wanted_rows(image: Image, wanted: Sequence[KeyRange], rest: Callable[[float], None]) -> Iterator[Value]:
+def _wanted_rows(
+    image: Image, wanted: Sequence[KeyRange], rest: Callable[[float], None], form: Form
+) -> Iterator[Value]:
     """Yield answer frames with the key and value digest of the first `VERIFY_ROWS` rows in each `wanted` range."""
     found: list[list[Value]] = [[] for _ in wanted]
     sent_at = time.monotonic()
@@ -191,7 +208,7 @@ def _wanted_rows(image: Image, wanted: Sequence[KeyRange], rest: Callable[[float
         for each, own in zip(wanted, found, strict=True):
             if each.table == table:
                 room = limits.VERIFY_ROWS - len(own)
-                own += [[key, row_digest(value)] for key, value in rows if each.holds(key)][:room]
+                own += [[key, row_digest(value)] for key, value in form(table, rows) if each.holds(key)][:room]
         if time.monotonic() > sent_at + PIECE_SECONDS:
             yield {"range": 0, "rows": []}
             sent_at = time.monotonic()

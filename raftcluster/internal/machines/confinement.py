@@ -13,7 +13,8 @@ The code can also ask `has_safe_defaults` and `has_consistent_results` which rul
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 from raftcluster.errors import Rejected, StorageRefusal
@@ -96,6 +97,27 @@ def has_consistent_results() -> bool:
     """Like `has_safe_defaults`, for `raftcluster.consistent-results`. Without it, the rules of release 2.0 apply."""
     confinement = _thread.confinement
     return confinement is None or confinement.has_consistent_results
+
+
+@contextmanager
+def latest_rules() -> Iterator[None]:
+    """Apply all rules of this release in the block. The caller is a command's trial run, and must undo its writes."""
+    confinement = _thread.confinement
+    assert confinement is not None, "only a command has earlier rules"
+    earlier = (confinement.has_safe_defaults, confinement.has_consistent_results)
+    confinement.has_safe_defaults = confinement.has_consistent_results = True
+    try:
+        yield
+    finally:
+        confinement.has_safe_defaults, confinement.has_consistent_results = earlier
+
+
+def may_depend_on_host(error: BaseException) -> bool:
+    """Return whether other nodes may have run the same code without `error`: an import or a system call has failed.
+
+    Unlike the `HOST_FAULTS`, such an error does not stop the node, because a caller's input can cause it on all nodes.
+    """
+    return isinstance(error, ImportError) or (isinstance(error, OSError) and error.errno is not None)
 
 
 def note_fault(fault: StorageRefusal | MemoryError) -> None:

@@ -56,7 +56,7 @@ from raftcluster.transport.certificates import (
     verify_key,
     verify_token_signature,
 )
-from raftcluster.transport.handshake import VERSION_FIELD, printable
+from raftcluster.transport.handshake import HASH_SEED, VERSION_FIELD, printable
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import TlsStream
 
@@ -86,14 +86,17 @@ class Admission:
         linked: Callable[[], Collection[str]] | None = None,
         catching_up: Callable[[], Collection[str]] = tuple,
         form: Callable[[TlsStream, bytes, Value], None] | None = None,
+        hash_seed: Callable[[], bytes | None] = lambda: None,
     ) -> None:
         """Connect to the rest of the node through callbacks.
 
         `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
         a tombstone, and `form(stream, nonce, question)` answers a host whose data directory is empty. `members()`
         returns the API used to remove a member that rejoins. `linked()` returns the members that are up, and
-        `catching_up()` returns the linked members that are still receiving the cluster's data.
+        `catching_up()` returns the linked members that are still receiving the cluster's data. `hash_seed()` returns
+        the record that an admitted host gets with its bundle.
         """
+        self._hash_seed = hash_seed
         self._linked = linked
         self._catching_up = catching_up
         self._form = form
@@ -536,7 +539,8 @@ class Admission:
 
     def _send_bundle(self, stream: TlsStream, node_id: str, number: int, pins: Collection[bytes]) -> None:
         """Wait for the host's bundle, send it, and wait for the host to confirm that it has stored it."""
-        stream.send({"bundle": self.bundle(node_id, number, pins, _progress(stream)).message()})
+        bundle = self.bundle(node_id, number, pins, _progress(stream))
+        stream.send({"bundle": bundle.message(), HASH_SEED: self._hash_seed()})
         stream.receive()
 
     def _wait(self, seen: int, seconds: float = protocol.PROGRESS_INTERVAL) -> bool:

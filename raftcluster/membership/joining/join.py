@@ -40,6 +40,7 @@ from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, StorageRefu
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
+from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.membership.joining import address_trial
@@ -420,6 +421,8 @@ def store_member(
     if own_row is None:
         raise FrameError("the bundle does not name the node that has joined", subject="bundle")
     bundle.store(keystore, node_id, known_part)
+    if hash_seed.is_record(bundle.hash_seed):
+        directory.write(hash_seed.FILE, bundle.hash_seed)
     directory.write_node(node | cluster_fields(facts, node_id, (own_row.host, own_row.port)))
     keystore.forget([UNNUMBERED])
     (directory.path / "join.json").unlink(missing_ok=True)

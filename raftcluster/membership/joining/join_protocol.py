@@ -18,9 +18,10 @@ request, so it cannot be replayed on another connection or for another key.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from raftcluster.codec import Value, pack
@@ -36,7 +37,7 @@ from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import certificate_hash, public_key, request_hash, sign, verify_root
 from raftcluster.transport.connect import dial_untrusted
-from raftcluster.transport.handshake import NO_CLUSTER
+from raftcluster.transport.handshake import HASH_SEED, NO_CLUSTER
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.sockets import Resolve
 from raftcluster.transport.stream import TlsStream
@@ -85,7 +86,7 @@ _MEMBER: Final = (str, str, str, int, str, list, int, str, int, int)
 
 @dataclass(frozen=True, slots=True)
 class Bundle:
-    """Everything a host needs to become a member. Nothing in it is secret.
+    """Everything a host needs to become a member. Nothing in its `message` is secret.
 
     It contains the host's certificate, the roots, the members, and the manifest chain that proves them.
     """
@@ -102,6 +103,8 @@ class Bundle:
     chain: Sequence[ManifestLink]
     has_safe_defaults: bool = False
     """True if the cluster has enabled `raftcluster.safe-defaults`, and so has no member of release 1.0."""
+    hash_seed: Value = dataclasses.field(default=None, repr=False)
+    """The record of the cluster's secret hash seed, if the bundle came over a connection from a member that has one."""
 
     def message(self) -> dict[str, Value]:
         """Return the bundle in its wire format."""
@@ -300,7 +303,7 @@ def receive_bundle(
         if "refused" in answer:
             raise refusal(answer)
         if "bundle" in answer:
-            return Bundle.read(answer["bundle"])
+            return replace(Bundle.read(answer["bundle"]), hash_seed=answer.get(HASH_SEED))
         if "addresses" in answer:
             on_trial(answer)
             continue

@@ -833,13 +833,14 @@ _YOUR_OWN_PROGRAM: Final = (
         is_shared=True,
         meaning="""
             Within the last minute, one of your [state machines](../python/extensions.md#failures) has failed, or has
-            taken 0.5 s or more for one log entry or one query.
+            taken 0.5 s or more for one log entry or one query. During an upgrade of raftcluster, the alarm also names
+            each command that the new release [will refuse](../cluster/backup.md#when-you-can-no-longer-downgrade).
             """,
         remedy="""
             Fix the state machine that the text names. If `health` says that it "has not returned", a restart alone does
             not help: see [a command that never returns](../python/extensions.md#a-command-that-never-returns).
             """,
-        ends="a minute after the last such fault",
+        ends="a minute after the last such fault, or with the upgrade",
     ),
     AlarmKind(
         "extension",

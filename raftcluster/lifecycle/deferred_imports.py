@@ -1,0 +1,80 @@
+"""Performs the imports that an application's commands have deferred, before its node starts.
+
+A host that lacks such a module would fail a command that the others apply. Stopping the node at that point is no
+remedy: if all hosts lack the module, or a caller chooses its name, one call would stop them all. Refusing to start
+costs only this host, and installing the module cures it.
+
+The search follows names from the commands to the functions of the same package. It leaves out code that mentions
+`ImportError`, and an import statement that not every call of its function reaches, because those modules are optional.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import types
+from collections.abc import Iterator, Mapping
+from itertools import takewhile
+from typing import Any, Final
+
+from raftcluster.errors import Refusal
+from raftcluster.machine import StateMachine
+from raftcluster.objects.methods import Method
+
+_LAZY: Final[Any] = getattr(types, "LazyImportType", ())  # Python 3.14 has no lazy imports.
+_HANDLERS: Final = frozenset({"ImportError", "ModuleNotFoundError"})
+
+
+def perform_imports(machine: StateMachine) -> None:
+    """Import what the commands of `machine` would import later. Raises `Refusal` if that fails."""
+    classes = [each for each in type(machine).__mro__ if _package(each.__module__) not in ("raftcluster", "builtins")]
+    attributes = {name: value for each in reversed(classes) for name, value in vars(each).items()}
+    packages = {_package(each.__module__) for each in classes}
+    pending = [each for each in attributes.values() if isinstance(each, Method) and each.is_command]
+    pending += [attributes[name] for name in ("apply", "tick") if name in attributes]
+    seen = set()
+    while pending:
+        function = _function_of(pending.pop())
+        if function is not None and function not in seen and _package(function.__module__) in packages:
+            seen.add(function)
+            try:
+                pending += _used_by(function.__code__, function.__globals__, attributes)
+            except ImportError as error:
+                text = f"the state machine {machine.name!a} needs a module in {function.__qualname__}: {error}"
+                raise Refusal(text, subject=machine.name, remedy="install that module on this host") from error
+
+
+def _function_of(value: object) -> types.FunctionType | None:
+    if type(value) is Method:
+        value = value.function
+    if type(value) in (staticmethod, classmethod, types.FunctionType):
+        value = inspect.unwrap(value)  # type: ignore[arg-type]
+    return value if type(value) is types.FunctionType else None
+
+
+def _used_by(code: types.CodeType, module: dict[str, Any], attributes: Mapping[str, Any]) -> Iterator[Any]:
+    """Perform the deferred imports of `code`, and yield the objects that it names."""
+    if not _HANDLERS.isdisjoint(code.co_names):
+        return
+    instructions = list(dis.get_instructions(code))
+    constants: list[Any] = []
+    for each in takewhile(lambda each: each.jump_target is None and each.opname != "RETURN_VALUE", instructions):
+        if each.opname == "IMPORT_NAME":
+            level, names = constants[-2:]
+            __import__(each.argval, module, None, names, level)
+        constants.append(each.argval)
+    owner: Mapping[str, Any] = attributes
+    for each in instructions:
+        found = None
+        if each.opname in ("LOAD_GLOBAL", "LOAD_ATTR"):
+            found = (module if each.opname == "LOAD_GLOBAL" else owner).get(each.argval)
+            found = found.resolve() if type(found) is _LAZY else found
+            yield found
+        owner = vars(found) if type(found) in (types.ModuleType, type) else attributes
+    for inner in code.co_consts:
+        if isinstance(inner, types.CodeType):
+            yield from _used_by(inner, module, attributes)
+
+
+def _package(module: str | None) -> str:
+    return (module or "").partition(".")[0]

@@ -1,0 +1,129 @@
+"""`serve` and `ServiceProcess` run an application with one secret hash seed on all members."""
+
+import os
+import secrets
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Node, RaftclusterError, ServiceProcess, Worker
+from raftcluster.internal.system import hash_seed
+from raftcluster.lifecycle import seed_exchange
+from raftcluster.testing import Cluster
+from raftcluster.transport.connect import dial_any_cluster
+from tests.library.set_orders import Orders
+from tests.support.checkout import ROOT
+from tests.support.children import Child
+from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+APP = "tests.library.set_orders:Orders"
+
+
+@pytest.fixture(autouse=True)
+def no_seed_of_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+
+
+def order_with_seed_of(directory: Path) -> list[str]:
+    record = hash_seed.read(directory)
+    assert record is not None
+    _, environment = hash_seed.with_seed(record, [], os.environ)
+    program = "print(*{f'user{number}' for number in range(30)})"
+    return subprocess.check_output([sys.executable, "-c", program], env=environment, text=True).split()
+
+
+def order_at(directory: Path) -> list[str]:
+    found: list[str] = []
+
+    def ask() -> bool:
+        with suppress(RaftclusterError), Worker(directory) as worker:
+            found.extend(Orders(worker).order())
+            assert Orders(worker).variable() is None
+        return bool(found)
+
+    eventually(ask, PATIENCE_SECONDS)
+    return found
+
+
+def contains(file: Path, data: bytes) -> bool:
+    with file.open("rb") as opened:
+        return data in opened.read(1 << 24)  # The rest of a table file is a hole.
+
+
+@contextmanager
+def serving(directory: Path, python_options: list[str], *options: str, **variables: str) -> Iterator[None]:
+    program = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from raftcluster.cli.entry import run; run()"
+    words = [sys.executable, *python_options, "-c", program, "-C", str(directory), "serve", "--app", APP, *options]
+    child = Child("serve", words, directory.with_suffix(".log"), env={**os.environ, **variables})
+    try:
+        yield
+        assert child.stop(PATIENCE_SECONDS) == 0
+    finally:
+        child.kill()
+
+
+def test_members_that_have_joined_share_a_seed_that_is_stored_nowhere_else() -> None:
+    with Cluster(2, mail=False) as cluster:
+        record = hash_seed.read(cluster.path(0))
+        assert record is not None
+        assert hash_seed.read(cluster.path(1)) == record
+        assert (cluster.path(1) / hash_seed.FILE).stat().st_mode & 0o077 == 0
+        with closing(dial_any_cluster(cluster[0]._mesh.address)) as stranger:
+            assert record not in stranger.greeting.values()
+        assert repr(record) not in repr(cluster[0].overview())
+        files = [each for each in cluster.path(0).rglob("*") if each.is_file() and each.name != "LOCK"]
+        assert [each.name for each in files if contains(each, record)] == ["hash-seed"]
+
+
+def test_member_without_a_seed_asks_the_others_and_the_older_of_two_seeds_wins() -> None:
+    with Cluster(3, Orders(), mail=False, replay=False) as cluster:
+        record = hash_seed.read(cluster.path(0))
+        cluster.stop(1)
+        cluster.stop(2)
+        (cluster.path(2) / hash_seed.FILE).unlink()
+        assert seed_exchange.obtain(cluster.path(2)) == record == hash_seed.read(cluster.path(2))
+        (cluster.path(1) / hash_seed.FILE).write_bytes(hash_seed.new_record())
+        cluster.start(1)
+        eventually(lambda: hash_seed.read(cluster.path(1)) == record)
+        assert hash_seed.read(cluster.path(0)) == record
+
+
+def test_service_process_and_isolated_serve_use_the_seed_from_the_first_start_on(tmp_path: Path) -> None:
+    directory = tmp_path / "node"
+    raftcluster.init(directory, cluster="demo", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), mail=False)
+    with ServiceProcess(directory, app=APP):
+        first = order_at(directory)
+    assert first == order_with_seed_of(directory)
+    with serving(directory, ["-I"]):
+        assert order_at(directory) == first
+
+
+def test_serve_that_founds_its_cluster_starts_over_and_still_notifies_systemd(tmp_path: Path) -> None:
+    directory, secret = tmp_path / "node", tmp_path / "secret"
+    secret.write_text(secrets.token_hex(32))
+    secret.chmod(0o600)
+    roster = ["--name", "demo", "--peers", f"mx1=127.0.0.1:{free_ports(1)[0]}", "--secret-file", str(secret)]
+    with ExitStack() as stack:
+        systemd = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        systemd.bind(str(tmp_path / "notify"))
+        systemd.settimeout(PATIENCE_SECONDS)
+        stack.enter_context(serving(directory, [], *roster, "--no-mail", NOTIFY_SOCKET=systemd.getsockname()))
+        assert order_at(directory) == order_with_seed_of(directory)
+        while systemd.recv(4096) != b"READY=1":
+            pass
+
+
+def test_seed_that_the_operator_has_set_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    raftcluster.init(tmp_path / "node", cluster="demo", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), mail=False)
+    Node.open(tmp_path / "node", machines=[Orders()]).close()
+    monkeypatch.setenv("PYTHONHASHSEED", "4711")
+    with ServiceProcess(tmp_path / "node", app=APP) as service:
+        assert Orders(service.worker).variable() == "4711"
