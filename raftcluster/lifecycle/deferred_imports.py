@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import dis
 import inspect
+import sys
 import types
 from collections.abc import Iterator, Mapping
 from itertools import takewhile
@@ -56,24 +57,37 @@ def _used_by(code: types.CodeType, module: dict[str, Any], attributes: Mapping[s
     """Perform the deferred imports of `code`, and yield the objects that it names."""
     if not _HANDLERS.isdisjoint(code.co_names):
         return
-    instructions = list(dis.get_instructions(code))
-    constants: list[Any] = []
-    for each in takewhile(lambda each: each.jump_target is None and each.opname != "RETURN_VALUE", instructions):
-        if each.opname == "IMPORT_NAME":
-            level, names = constants[-2:]
-            __import__(each.argval, module, None, names, level)
-        constants.append(each.argval)
-    owner: Mapping[str, Any] = attributes
+    instructions = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+    if not code.co_exceptiontable:  # Any handler might catch the error.
+        for position, each in enumerate(takewhile(_goes_straight_on, instructions)):
+            if each.opname == "IMPORT_NAME":
+                level, names = instructions[position - 2 : position]
+                __import__(each.argval, module, None, names.argval, level.argval)
+    found: Any = None
     for each in instructions:
-        found = None
-        if each.opname in ("LOAD_GLOBAL", "LOAD_ATTR"):
-            found = (module if each.opname == "LOAD_GLOBAL" else owner).get(each.argval)
-            found = found.resolve() if type(found) is _LAZY else found
-            yield found
-        owner = vars(found) if type(found) in (types.ModuleType, type) else attributes
+        if each.opname == "LOAD_GLOBAL":
+            found = module.get(each.argval)
+        elif each.opname == "LOAD_ATTR":
+            found = _attribute(found, each.argval, attributes)
+        else:
+            found = None
+        if type(found) is _LAZY:
+            found = found.resolve()
+        yield found
     for inner in code.co_consts:
         if isinstance(inner, types.CodeType):
             yield from _used_by(inner, module, attributes)
+
+
+def _goes_straight_on(instruction: dis.Instruction) -> bool:
+    return instruction.opcode not in dis.hasjump and instruction.opname != "RETURN_VALUE"
+
+
+def _attribute(owner: Any, name: str, attributes: Mapping[str, Any]) -> Any:
+    """Return an attribute of a module or class. Any other `owner` is taken for `self`, which has the `attributes`."""
+    if type(owner) is types.ModuleType and f"{owner.__name__}.{name}" in getattr(sys, "lazy_modules", ()):
+        __import__(owner.__name__ if hasattr(owner, name) else f"{owner.__name__}.{name}")  # After `lazy import a.b`.
+    return (vars(owner) if type(owner) in (types.ModuleType, type) else attributes).get(name)
 
 
 def _package(module: str | None) -> str:

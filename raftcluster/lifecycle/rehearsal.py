@@ -41,7 +41,9 @@ def rehearsing(apply: Apply, new_apply: Callable[[], Apply], on_refused: Callabl
             reason = described(type(error).__name__, text_of(error))
         tables.undo_writes(earlier_writes)
         result = apply(command, tables, time)
-        if reason := reason or (is_batch(command) and _refusal_in_batch(trial, result)):
+        if not reason and is_batch(command):
+            reason = _refusal_in_batch(trial, result)
+        if reason:
             on_refused(method_of(command), reason)
         return result
 

@@ -105,6 +105,7 @@ class StatusReader:
             **self._monitor.status(),
             **self._membership.status(),
             "members": rows,
+            "may_stop": False,
             "next_step": None,
         }
         status["may_stop"] = may_stop(status, gives_up_vote=self._own_vote.is_given_up_at_stop)

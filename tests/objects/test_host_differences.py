@@ -136,20 +136,22 @@ OPTIONAL = [
     ("", "pass"),
     ("", "import json"),
     ("", "__import__(name)"),
+    ("", "try:\n            import absent_module\n        except Exception:\n            pass"),
     ("", "if name:\n            import absent_module"),
     ("", "try:\n            self._price()\n        except ImportError:\n            pass"),
 ]
 if sys.version_info >= (3, 15):
     NEEDED += [
         ("lazy import absent_module", "name and absent_module.price()"),
+        ("lazy import json.absent_module", "json.absent_module.price()"),
         ("lazy from absent_module import price", "(lambda: price())()"),
     ]
-    OPTIONAL += [("lazy import absent_module", "pass"), ("lazy import json", "json.dumps(name)")]
+    OPTIONAL += [("lazy import absent_module", "pass"), ("lazy import json.tool", "json.tool.main(json.dumps(name))")]
 
 
 @pytest.mark.parametrize(("top", "body"), NEEDED)
 def test_module_that_a_command_imports_later_is_needed_at_the_start(top: str, body: str, tmp_path: Path) -> None:
-    with pytest.raises(Refusal, match="No module named 'absent_module'"):
+    with pytest.raises(Refusal, match=r"No module named '.*absent_module'"):
         perform_imports(application(tmp_path, top, body))
 
 
