@@ -11,6 +11,7 @@ The search follows names from the commands to the functions of the same package.
 from __future__ import annotations
 
 import dis
+import importlib
 import inspect
 import sys
 import types
@@ -61,8 +62,8 @@ def _used_by(code: types.CodeType, module: dict[str, Any], attributes: Mapping[s
     if not code.co_exceptiontable:  # Any handler might catch the error.
         for position, each in enumerate(takewhile(_goes_straight_on, instructions)):
             if each.opname == "IMPORT_NAME":
-                level, names = instructions[position - 2 : position]
-                __import__(each.argval, module, None, names.argval, level.argval)
+                level = instructions[position - 2].argval
+                importlib.import_module("." * level + each.argval, module.get("__package__"))
     found: Any = None
     for each in instructions:
         if each.opname == "LOAD_GLOBAL":
@@ -86,7 +87,8 @@ def _goes_straight_on(instruction: dis.Instruction) -> bool:
 def _attribute(owner: Any, name: str, attributes: Mapping[str, Any]) -> Any:
     """Return an attribute of a module or class. Any other `owner` is taken for `self`, which has the `attributes`."""
     if type(owner) is types.ModuleType and f"{owner.__name__}.{name}" in getattr(sys, "lazy_modules", ()):
-        __import__(owner.__name__ if hasattr(owner, name) else f"{owner.__name__}.{name}")  # After `lazy import a.b`.
+        if not hasattr(owner, name):  # After `lazy import a.b`, this lookup imports `a.b` if it can.
+            importlib.import_module(f"{owner.__name__}.{name}")
     return (vars(owner) if type(owner) in (types.ModuleType, type) else attributes).get(name)
 
 

@@ -56,6 +56,7 @@ BY_NAME = (
     "raftcluster.internal.lazy",
     "raftcluster.native",
     "raftcluster.lifecycle.app_module",
+    "raftcluster.lifecycle.deferred_imports",
     "raftcluster.cli.command_table",
     "raftcluster.hosts.installation.own_wheel",
     "raftcluster.testing.recipes",

@@ -149,6 +149,7 @@ def _of_handles(commands: Commands) -> Commands:
 def _repeated(commands: Commands) -> Commands:
     """Return the commands, and after each of several pauses those of handles again, and a sweep of expired rows."""
     again = [*(command for _, command in _of_handles(commands)), [".sweep", None]]
+    again += [[".sweep", path] for path in ("former", "entries", "entries.former")]  # As for a class with `dropped=`.
     end = commands[-1][0]
     return commands + [(end + pause, command) for pause in PAUSES_MS for command in again]
 
