@@ -307,17 +307,25 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 
 @config.command()
 @click.argument("moment", type=Moment())
-@prefix_option
+@click.option("--prefix", default="", help="Only this key, and the keys in the folder of this name.")
 @reason_option
 def rollback(moment: float, prefix: str, reason: str) -> None:
-    """Restore the configuration as it was at MOMENT. MOMENT is a revision or a local time. The change is atomic."""
-    revision = control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
-    if prefix and not revision and not control().config.keys(prefix):
-        remedy = "see `config keys`; for a shared file use `files rollback`"
-        raise raftcluster.Rejected(f"no key begins with {prefix}", subject=prefix, remedy=remedy)
-    output.result(
-        {"revision": revision}, f"rolled back, revision {revision}" if revision else "nothing has changed since"
-    )
+    """Restore the configuration as it was at MOMENT, and list the keys that this changes.
+
+    MOMENT is a revision or a local time. The change is atomic. For shared files, use `files rollback`.
+    """
+    settings = control().config
+    revision = settings.rollback(to_revision(moment), prefix, reason=reason, author=author())
+    if not revision:
+        folder = f"{prefix.removesuffix('/')}/"
+        if prefix and not any(f"{key}/".startswith(folder) for key in settings.keys(prefix)):
+            remedy = "see `config keys`; for a shared file use `files rollback`"
+            raise raftcluster.Rejected(f"no key is or lies below {prefix}", subject=prefix, remedy=remedy)
+        output.result({"revision": 0, "keys": []}, "nothing has changed since")
+        return
+    changes = settings.log(limit=1, before=revision + 1)
+    lines = [f"rolled back, revision {revision}", *(f"  {each.key} = {_text(each)}" for each in changes)]
+    output.result({"revision": revision, "keys": [each.key for each in changes]}, "\n".join(lines))
 
 
 @config.command()
@@ -393,9 +401,9 @@ def keys(prefix: str) -> None:
 
 @config.command()
 @prefix_argument
-@click.option("--since", type=int, help="Start with the changes after this revision.")
-def watch(prefix: str, since: int | None) -> None:
+@click.option("--since", metavar="REVISION[:KEY]", help="Start after this revision, or after this change in it.")
+def watch(prefix: str, since: str | None) -> None:
     """Print changes as they happen, until interrupted. Only keys that start with PREFIX are shown."""
     until_interrupted()
-    for change in control().config.watch(prefix, since):
+    for change in control().config.watch(prefix, int(since) if since and since.isdecimal() else since):
         output.result(plain(change), f"{change.revision}  {change.key} = {_text(change)}")

@@ -55,6 +55,8 @@ from raftcluster.config.rules import (
     is_local,
     override,
     pack_value,
+    shared_key,
+    split_position,
     weigh,
 )
 from raftcluster.config.typed_settings import (
@@ -70,7 +72,7 @@ from raftcluster.config.usable_values import Version
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.arguments import check_deadline, to_count
+from raftcluster.internal.arguments import check_deadline, to_count, to_remark
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.plain_arguments import plain_arguments
@@ -119,14 +121,17 @@ class Config:
         local: LocalRows,
         members: Callable[[], Mapping[str, str]] | None = None,
         peers: Peers | None = None,
+        *,
+        has_mail: bool = True,
     ) -> None:
         """Build the API for one node.
 
         `local` stores the keys below `local/`, and is closed by `close`. `members()` maps member ids to names. `peers`
-        is used to throttle the upload of large values.
+        is used to throttle the upload of large values. Without mail, all keys are the application's.
         """
         self._host = host
         self._members = members
+        self._has_mail = has_mail
         self._peers = peers or Peers()
         # Calls from other processes use these three as well.
         self._history_of = partial(history.History, host)
@@ -258,6 +263,7 @@ class Config:
         wanted, packed = _checked(changes)
         end = started + (default_deadline(sum(map(len, packed.values()))) if deadline is None else deadline)
         upload = Upload(self._host, self._peers, math.inf if deadline is None else end)
+        reason = to_remark(reason, core_limits.KIB - len(str(author)))
         check_note(author, reason)
         conditions = list(conditions)  # An iterator would be exhausted on a retry.
         while True:
@@ -410,7 +416,7 @@ class Config:
 
         Raises:
             Rejected: This process has registered another type for `prefix`, or has none and `model` is not given.
-            InvalidValue: The type accepts no kept revision of the values, or the cluster has another type as version 1.
+            Refusal: The type accepts no kept revision of the values, or the cluster has another type as version 1.
             Unavailable: The type is new to the cluster, and there is no quorum to register it.
         """
         return self._typed.load(prefix, model, node, consistency, core_limits.CALL_SECONDS)
@@ -565,9 +571,10 @@ class Config:
         author: str = "",
         deadline: float | None = None,
     ) -> int:
-        """Restore all keys with `prefix` to their state at `revision`. The rollback is recorded as a new change.
+        """Restore the key `prefix` and all keys below it to their state at `revision`, as a new change.
 
-        Without a prefix, help desk links are left unchanged.
+        `app` includes `app/x`, but not `app-dev/x`. Shared files and help desk links are left unchanged, unless
+        `prefix` names them.
 
         `reason`, `author` and `deadline` are as for `set`.
 
@@ -579,9 +586,19 @@ class Config:
             Forgotten: One of the earlier versions is no longer kept.
         """
         found = self.diff(revision, None, prefix)
-        return roll_back(found, prefix, self.transact, reason=reason, author=author, deadline=deadline)
+        return roll_back(self._named_by(prefix, found), self.transact, reason=reason, author=author, deadline=deadline)
 
     arollback = twin(rollback)
+
+    def _named_by(self, prefix: str, found: Sequence[Difference]) -> list[Difference]:
+        """Return the differences that a rollback of `prefix` reverts."""
+        folder = f"{prefix.removesuffix('/')}/" if prefix else ""
+        others = [own for start, own in history.OWN_KEYS if self._has_mail and not shared_key(folder).startswith(start)]
+        return [
+            each
+            for each in found
+            if f"{each.key}/".startswith(folder) and not any(own.match(shared_key(each.key)) for own in others)
+        ]
 
     def get(self, key: str, default: Value = None, *, consistency: Consistency = "local") -> Value:
         """Return the value of `key` that applies on this node.
@@ -671,13 +688,13 @@ class Config:
         """The asyncio version of `revision`."""
         return await self._host.aquery(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
-    def watch(self, prefix: str = "", since: int | None = None) -> Iteration[ConfigVersion]:
+    def watch(self, prefix: str = "", since: int | str | None = None) -> Iteration[ConfigVersion]:
         """Watch the configuration for changes.
 
         Args:
             prefix: Deliver only changes to keys with this prefix.
-            since: Deliver the changes after this revision. By default, only future changes are delivered. The
-                changes of a transaction share a revision, so to resume in the middle of one, pass its revision minus 1.
+            since: Deliver the changes after this revision or, to resume a watch, after the change with this
+                `position`. By default, only future changes are delivered.
 
         Returns:
             An iterator that delivers each change once, in order. It blocks until the next change, and stops when it or
@@ -690,14 +707,14 @@ class Config:
         """
         return self._followers.add(Iteration(self._cursor(prefix, since)))
 
-    def awatch(self, prefix: str = "", since: int | None = None) -> AsyncIteration[ConfigVersion]:
+    def awatch(self, prefix: str = "", since: int | str | None = None) -> AsyncIteration[ConfigVersion]:
         """The asyncio version of `watch`, for `async for`. Call it in a running event loop.
 
         The watch starts when `async with` is entered, or else on the first iteration.
         """
         return self._awatch(prefix, since, any_key)
 
-    def _awatch(self, prefix: str, since: int | None, is_visible: KeyFilter) -> AsyncIteration[ConfigVersion]:
+    def _awatch(self, prefix: str, since: int | str | None, is_visible: KeyFilter) -> AsyncIteration[ConfigVersion]:
         return self._followers.add(AsyncIteration(self._cursor(prefix, since, is_visible)))
 
     def _close(self) -> None:
@@ -734,16 +751,19 @@ class Config:
     def _on_worker_progress(self) -> None:
         self._reconciler.report_for_workers(lambda: self._worker_problems.progress(time.monotonic()))
 
-    def _cursor(self, prefix: str, since: int | None, is_visible: KeyFilter = any_key) -> StreamCursor[ConfigVersion]:
+    def _cursor(
+        self, prefix: str, since: int | str | None, is_visible: KeyFilter = any_key
+    ) -> StreamCursor[ConfigVersion]:
         check_prefix(prefix)
-        if since is not None:
-            check_revision(since)
+        start = split_position(since)[0] - 1 if isinstance(since, str) else since
+        if start is not None:
+            check_revision(start)
 
         async def newest(query: MachineQuery, consistency: Consistency = "local") -> int:
             return await query(lambda tables, _: read_revision(tables), consistency=consistency)
 
         async def begin(query: MachineQuery) -> int:
-            return await newest(query) if since is None else since
+            return await newest(query) if start is None else start
 
         async def confirm(query: MachineQuery, revision: int) -> None:
             if revision > await newest(query) and revision > (last := await newest(query, "linearizable")):
@@ -757,7 +777,8 @@ class Config:
                     subject="watch",
                     remedy="read the values and watch from their revision",
                 )
-            return page._replace(changes=[each for each in page.changes if is_visible(each.key)])
+            handled = next((at for at, each in enumerate(page.changes, 1) if each.position == since), 0)
+            return page._replace(changes=[each for each in page.changes[handled:] if is_visible(each.key)])
 
         return StreamCursor(self._host, NAME, begin, confirm, read)
 
@@ -766,10 +787,8 @@ class Config:
         return ConfigInternals(self._alarms, self._close, self._worker_problems)
 
 
-def roll_back(found: Sequence[Difference], prefix: str, transact: Callable[..., int], **options: Any) -> int:
-    """Revert the differences in `found`, which are those below `prefix`. See `Config.rollback`."""
-    if not prefix:
-        found = [each for each in found if not each.key.startswith(history.ACCESS_LINKS)]
+def roll_back(found: Sequence[Difference], transact: Callable[..., int], **options: Any) -> int:
+    """Revert the differences in `found`. See `Config.rollback`."""
     conditions, changes = history.reversal(found)
     # Send even an empty change: under `once` it may be a retry, whose original result only the log knows.
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -27,12 +28,11 @@ from raftcluster.internal.machines.absence import look_up
 
 KEYS: Final = 100  # keys read per step, which takes a millisecond or two on the tick thread
 ACCESS_LINKS: Final = "help-desk/links/"
-"""Prefix of the keys that hold help desk links, which grant access and are not settings.
-
-A rollback without a prefix leaves them unchanged.
-"""
+"""Prefix of the keys that hold help desk links, which grant access and are not settings."""
 SHARED_FILE_NAME: Final = r"[^/.]*\.[^/]*$"
 """Pattern of the names below `files/` that are reserved for shared files. The other keys there are an application's."""
+OWN_KEYS: Final = (("files/", re.compile(f"files/{SHARED_FILE_NAME}")), (ACCESS_LINKS, re.compile(ACCESS_LINKS)))
+"""The folder and the pattern of the keys that have commands of their own. A rollback of a wider prefix omits them."""
 RECENT_CHANGES: Final = 200
 """Up to this many changes apart, two revisions are compared only in the keys that changed between them."""
 ROWS: Final = 100  # rows verified per step

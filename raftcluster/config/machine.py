@@ -150,6 +150,11 @@ class ConfigVersion(NamedTuple):
     """The sequence number of this change among the key's changes, starting at 1."""
     deleted: bool = False
 
+    @property
+    def position(self) -> str:
+        """The `since` with which a watch resumes after this change. The changes of a transaction share a revision."""
+        return f"{self.revision}:{self.key}"
+
 
 class PackedVersion(NamedTuple):
     """A version as it is stored. Unpacking costs far more than copying, so it is best done off the tick thread."""

@@ -140,6 +140,14 @@ def check_revision(revision: Value) -> None:
         )
 
 
+def split_position(position: str) -> tuple[int, str]:
+    """Return the revision and the key of a `ConfigVersion.position`. Raises `Rejected` if it is none."""
+    found = re.fullmatch(r"([1-9][0-9]{0,17}):(.+)", position)
+    if found is None:
+        raise Rejected(f"{position!a:.40} is not a valid position", subject="since", remedy="give that of a change")
+    return int(found[1]), found[2]
+
+
 def any_key(key: str) -> bool:
     """Return True. This is the `KeyFilter` that accepts every key."""
     return True

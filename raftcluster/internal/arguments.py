@@ -226,6 +226,17 @@ def check_deadline(deadline: object) -> None:
         raise invalid("deadline", deadline, "give seconds")
 
 
+def to_remark(text: str, characters: int) -> str:
+    """Return a reason or a comment as valid text of at most `characters`, because a remark must not fail the work.
+
+    An argument that is no string is left to the call's own validation.
+    """
+    if type(text) is not str:
+        return text
+    length = max(characters, 0)
+    return text[:length].encode("utf-8", "backslashreplace").decode()[:length]
+
+
 def check_utf8(**arguments: object) -> None:
     """Raise `Rejected` if an argument contains a string that UTF-8 cannot encode, as raw 8-bit text from mail does.
 

@@ -156,7 +156,8 @@ class RestrictedConfig:
         return await steps.call(self._config.transact, conditions, changes, **options)
 
     def rollback(self, revision: int, prefix: str = "", **options: Any) -> int:
-        return roll_back(self.diff(revision, None, prefix), prefix, self.transact, **options)
+        found = self._config._named_by(prefix, self.diff(revision, None, prefix))  # noqa: SLF001
+        return roll_back(found, self.transact, **options)
 
     def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
         self._rights.check_type("set", prefix)
@@ -207,7 +208,7 @@ class RestrictedConfig:
         self._rights.check("read", prefix)
         return History(self._host, prefix, self._rights.may_read)
 
-    def awatch(self, prefix: str = "", since: int | None = None) -> AsyncIteration[ConfigVersion]:
+    def awatch(self, prefix: str = "", since: int | str | None = None) -> AsyncIteration[ConfigVersion]:
         self._rights.check("read", prefix)
         return self._config._awatch(prefix, since, self._rights.may_read)  # noqa: SLF001
 

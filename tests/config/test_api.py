@@ -80,7 +80,7 @@ def test_invalid_changes_are_rejected_before_they_are_proposed(
     with pytest.raises(Rejected):
         config.set(*arguments)
     with pytest.raises(Rejected):
-        config.set("a", 1, reason="\ud800")
+        config.set("a", 1, author="\ud800")
     assert host.proposals == 0
 
 

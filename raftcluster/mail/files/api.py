@@ -9,6 +9,7 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, Literal, NamedTuple
@@ -254,7 +255,9 @@ class SharedFiles:
         limit = to_count(limit, "limit")
         host = self._config._host  # noqa: SLF001
         found = [
-            _row(each) for prefix in self._prefixes(name) for each in History(host, prefix, is_file_key).log(limit)
+            _row(each)
+            for prefix in self._prefixes(name)
+            for each in History(host, prefix, partial(_is_of_file, name)).log(limit)
         ]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 
@@ -275,7 +278,7 @@ class SharedFiles:
         """
         self._config.revision(consistency="linearizable")  # A node that is behind would miss changes to undo.
         changed = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
-        found = [each for each in changed if is_file_key(each.key)]
+        found = [each for each in changed if _is_of_file(name, each.key)]
         made = self._first_revision()
         if not found and not made:
             if name and all(each.name != name for each in self.stored()):
@@ -392,6 +395,11 @@ def _row(version: ConfigVersion) -> FileRow:
     node = None if version.key.startswith(PREFIX) else version.key.split("/")[1]
     size = None if version.deleted else len(codec.pack(version.value))
     return FileRow(name, node, size, version.revision, version.time, version.author, version.reason)
+
+
+def _is_of_file(name: str, key: str) -> bool:
+    """Return whether `key` holds the file `name`, and not one with a longer name. An empty name means any file."""
+    return is_file_key(key) and (not name or shared_key(key) == to_key(name))
 
 
 def _no_file(name: str, which: str = "") -> Rejected:
