@@ -23,8 +23,8 @@ class Client(RemoteNode):
     may make all of them. For a user in the read group or the change group, a call that is closed to that group raises
     `MissingPrivilege`.
 
-    Most calls open a connection of their own, fail at once if no node is running, and are never retried. Leases,
-    replicated objects, commands, queries, typed settings, callbacks and greylist checks share one connection instead,
+    Most calls are connected only while they run, fail at once if no node is running, and are never retried. Leases,
+    replicated objects, commands, queries, typed settings, callbacks and greylist checks share a lasting connection,
     and behave as in a `Worker`. If you use those, `close` the client. For many checks a `Worker` is faster.
     """
 
@@ -40,7 +40,7 @@ class Client(RemoteNode):
         Args:
             path: The node's data directory, or the socket `control.sock` in it. If the user belongs to a group with
                 access rights, that group's socket in the same directory is used.
-            timeout: The timeout in seconds for each call that has its own connection and is not given a deadline.
+            timeout: The timeout in seconds for each call of the first kind that is not given a deadline.
             on_unavailable: As for `Worker`.
         """
         super().__init__(ControlClient(path, timeout, self._on_fork), on_unavailable)

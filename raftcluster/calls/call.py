@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, fields
 from functools import partial
 from operator import attrgetter
@@ -203,6 +203,12 @@ class SocketCall(Call):
         Calls declared by an application's extension always do, because they may make changes.
         """
         return self.api is None or self.name == "propose" or is_drawing(self.api)
+
+    def waits_for_cluster(self, arguments: Mapping[str, Value]) -> bool:
+        """Return True if the call is declared to wait for a quorum or a member, given these arguments."""
+        if self.is_read_only:
+            return bool(arguments.get("consistency", self._defaults["consistency"]) != "local")
+        return self.draws_id or bool(self.waits) or "deadline" in self._defaults
 
     @property
     def takes_deadline(self) -> bool:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable
-from typing import NoReturn
+from typing import Final, NoReturn
+from weakref import WeakSet, WeakValueDictionary
 
 from raftcluster.calls.node_client import ANSWER_SECONDS, KnownCalls, WorkerBacklog
 from raftcluster.calls.node_connection import NodeConnection
@@ -14,6 +16,9 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.system import forks
 from raftcluster.server.access import choose_socket
+
+OWN_CONNECTIONS: Final = 4
+"""Number of a `Client`'s concurrent calls that get a connection of their own. The control socket accepts only 64."""
 
 
 class LastingClient(StreamClient):
@@ -113,11 +118,19 @@ class _LastingControlClient(LastingClient):
 
 
 class ControlClient(StreamClient):
-    """Makes each call on its own connection to the control socket, and never retries one."""
+    """Makes calls on connections to the control socket that last only while they are in use, and never retries one."""
 
     def __init__(self, path: str | os.PathLike[str], timeout: float, on_fork: Callable[[bool], None]) -> None:
         super().__init__(path, timeout)
         self._lasting = _LastingControlClient(path, None, None, on_fork)
+        self._forget_connections()
+        forks.on_fork(self, ControlClient._forget_connections)
+
+    def _forget_connections(self) -> None:
+        self._lock = threading.RLock()  # A signal handler may make a call within a call.
+        self._own: WeakSet[NodeConnection] = WeakSet()
+        # The connection of all further calls, by its path. It disconnects when the last of them lets go of it.
+        self._shared: WeakValueDictionary[str, NodeConnection] = WeakValueDictionary()
 
     def know(self, *tables: KnownCalls) -> None:
         """Register the calls of `tables` with both clients."""
@@ -130,14 +143,25 @@ class ControlClient(StreamClient):
         return self._lasting
 
     def connection(self) -> NodeConnection:
-        """Return a new connection. Each call has its own, so that the call ends when the client exits."""
+        """Return a new connection, which needs no further thread, or the shared one if the client is busy."""
         if self._lasting.is_closed:
             raise Unavailable("the client was closed", subject=self.path)
-        return NodeConnection(choose_socket(socket_at(self._socket_path, CONTROL)), reconnects=False)
+        path = choose_socket(socket_at(self._socket_path, CONTROL))
+        forks.notice()
+        with self._lock:
+            if len(self._own) < OWN_CONNECTIONS:
+                connection = NodeConnection(path, reconnects=False)
+                self._own.add(connection)
+                return connection
+            if (shared := self._shared.get(path)) is None:
+                self._shared[path] = shared = NodeConnection(path, reconnects=False, is_pooled=False)
+            return shared
 
     def release(self, connection: NodeConnection) -> None:
-        """Close the connection of a finished call."""
-        connection.drop()
+        """Close the connection of a finished call, unless other calls share it."""
+        if connection in self._own:
+            self._own.discard(connection)
+            connection.drop()
 
     def patience(self, seconds: float | None = None) -> float:
         """Return how long a call waits for the node to be reachable, which is the call's entire timeout.

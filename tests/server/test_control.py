@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import select
 import socket
@@ -24,6 +25,7 @@ from raftcluster.errors import (
     NotRunning,
     OutcomeUnknown,
     RaftclusterError,
+    Refusal,
     Rejected,
     Unavailable,
 )
@@ -154,7 +156,7 @@ def test_unexpected_exception_is_logged_and_returned_to_the_client(
 
 @pytest.mark.parametrize("method", ["close", "config.close", "config._reader", "__class__", "host.propose", ""])
 def test_methods_outside_the_control_api_are_rejected(client: Client, method: str) -> None:
-    with pytest.raises(Rejected, match="no method"):
+    with pytest.raises(Refusal, match="no method"):
         client.call(method)
 
 
@@ -205,6 +207,18 @@ def test_idle_connections_count_against_the_connection_limit(
         assert "more than 64 connections" in silent[-1].receive()[2]["message"]
         eventually(lambda: server.stats()["connections"] == most)
     eventually(lambda: _succeeds(client.status))
+
+
+def test_busy_client_stays_below_the_connection_limit(server: ControlServer, client: Client) -> None:
+    async def call_at_once() -> list[int]:
+        return await asyncio.gather(*(client.config.arevision() for _ in range(4 * ControlServer.connections)))
+
+    with ExitStack() as stack:
+        for _ in range(ControlServer.connections):
+            stack.enter_context(client.config.watch())
+        assert len({*asyncio.run(call_at_once()), client.config.revision()}) == 1
+    assert "refused" not in server.stats()
+    eventually(lambda: gc.collect() >= 0 and server.stats()["connections"] == 0)
 
 
 def test_closing_the_server_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: Path) -> None:
