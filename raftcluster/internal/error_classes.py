@@ -62,7 +62,7 @@ def with_true_class(error: RaftclusterError) -> RaftclusterError:
 
     Other codes are classified by the machine's own API, because an application may use the same word differently.
     """
-    if type(error) is Rejected and error.code in (TryAgain.code, NOT_ENABLED):
+    if type(error) is Rejected and error.code in (TryAgain.code, NOT_ENABLED, NO_MACHINE):
         return passing(error)
     return error
 

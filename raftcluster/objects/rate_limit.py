@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.machines.confinement import has_safe_defaults
+from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults
 from raftcluster.objects.methods import command, read
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
 
 _BUCKETS: Final = 60
 """Number of buckets per window. All counts in a bucket expire together."""
+_WINDOWS: Final = 8
+"""Number of windows per key. A caller that needs more varies its `seconds`, so the counts are then merged."""
 _SHARED: Final = 0.0
-"""Stands for the `seconds` of counts that were taken under the rule of 1.0. They apply to every window of their key."""
+"""Stands for the `seconds` of counts that were merged, or taken under 1.0. They apply to every window of their key."""
 _Windows = dict[float, dict[float, int]]
 """The counts of a key's buckets, by the `seconds` of their window and then by their time of expiry."""
 
@@ -34,8 +37,9 @@ class RateLimit(Replicated):
     Across all nodes, no more than `limit` units are taken in any span of `seconds`. A unit counts against the limit for
     `seconds`, plus up to a sixtieth of that. A key uses no storage once all its counts have expired.
 
-    A key has a separate window for each value of `seconds`. Take two limits in one command, so that neither counts if
-    the other is exceeded:
+    A key has a separate window for each value of `seconds`. A ninth value merges their counts, so a limit whose
+    `seconds` varies is exceeded by at most seven calls. Take two limits in one command, so that neither counts if the
+    other is exceeded:
 
         class Messages(RateLimit, name="messages"):
             @command
@@ -74,6 +78,8 @@ class RateLimit(Replicated):
             raise Rejected(f"a count of {count} in {seconds:g} seconds", subject=key, remedy=remedy)
         windows = self.__windows_of(key)
         own = seconds if has_safe_defaults() else _SHARED
+        if has_consistent_results() and own not in windows and len(windows) >= _WINDOWS:
+            windows = {_SHARED: dict(sum(map(Counter, windows.values()), Counter[float]()))}
         bucket_seconds = seconds / _BUCKETS
         left = limit - _used(windows, own) - count
         if left < 0:

@@ -394,6 +394,18 @@ def test_retry_succeeds_once_a_limit_has_room(host: Host, name: str) -> None:
     assert slots.acknowledge(number)
 
 
+def test_retried_get_returns_the_item_of_the_first_attempt(cluster: Cluster, host: Host, name: str) -> None:
+    Slots(host).put(name)
+    with once(name):
+        first = Slots(host).get(30)
+    for other in (cluster[1], cluster.worker(2)):
+        with once(name):
+            assert Slots(other).get(0) == first
+        with once(name):
+            assert asyncio.run(Slots(other).aget(0)) == first
+    assert Slots(host).acknowledge(first.id)
+
+
 def test_retry_gets_a_refusal_on_which_the_block_has_acted(host: Host, name: str) -> None:
     for _ in range(2):
         with once(name):

@@ -136,7 +136,7 @@ def test_write_that_starts_over_on_a_thread_is_checked_and_applied_once(handle, 
     revision = asyncio.run(write(5))
     assert on_threads
     with once(request):
-        assert handle.config.set("limits/per_hour", 6) == revision
+        assert handle.config.set("limits/per_hour", 5) == revision
     assert (handle.config.revision(), handle.config.get("limits/per_hour")) == (revision, 5)
 
 

@@ -238,8 +238,10 @@ def chosen_id(given: bytes | UUID | None, call: object, form: int = API_FORM) ->
         ids = _ids.get()
         return ids.draw(call, form) if ids is not None and ids.is_user_block else None
     if isinstance(given, UUID):
-        given = given.bytes
-    if type(given) is not ChosenId and isinstance(given, bytes | bytearray | memoryview) and len(given) == ID_BYTES:
+        return ChosenId(given.bytes, fingerprint(call, form))
+    if type(given) is ChosenId:
+        return given
+    if isinstance(given, bytes | bytearray | memoryview) and len(given) == ID_BYTES:
         return ChosenId(given, fingerprint(call, form))
     return given
 
