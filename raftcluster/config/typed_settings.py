@@ -13,8 +13,8 @@ import sys
 import time
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, overload
@@ -27,8 +27,9 @@ from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
 from raftcluster.config.rules import KINDS, InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
 from raftcluster.config.usable_values import Version, usable_values
-from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.internal.annotations import FROZEN_DICT, Namespace
+from raftcluster.internal.error_classes import recast
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import CALL_SECONDS
 from raftcluster.internal.machines.machine_parts import by_code
@@ -156,7 +157,8 @@ class TypedSettings:
         if model is not None and prefix not in self._registrations:
             # Threads that get here together each register the type. That is idempotent, and a lock would make one
             # thread wait for another's deadline, and could stay locked in a forked child.
-            self._register_implicitly(prefix, model, 1, deadline)
+            with _as_refusal():
+                self._register_implicitly(prefix, model, 1, deadline)
             read = partial(read, deadline=_seconds_left(end))
         if prefix not in self._registrations:
             remedy = "pass the type to load, or register it first"
@@ -168,13 +170,14 @@ class TypedSettings:
                 subject=prefix,
                 remedy="use one class for a prefix, or call config.register to replace it",
             )
-        stored = self._where_registered(prefix, partial(read, prefix, node, consistency), end)
+        with _as_refusal():
+            stored = self._where_registered(prefix, partial(read, prefix, node, consistency), end)
         try:
             settings = instance_of(registered, prefix, stored)
         except InvalidValue as error:
             usable = self._substitute(registered, prefix, node, stored, error.message)
             if usable is None:
-                raise InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY) from None
+                raise recast(InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY), Refusal) from None
             return instance_of(registered, prefix, deepcopy(usable))  # The caller may change its instance.
         if self._substitutes.pop((prefix, node), None) is not None:
             self._report(f"load {prefix} {node}", "")
@@ -255,6 +258,15 @@ class TypedSettings:
                 read_layers = partial(_read_layers, prefix, overrides, read)
                 before = self._where_registered(prefix, read_layers, time.monotonic() + CALL_SECONDS)
                 _check_on_all_nodes(self._registrations[prefix].model, prefix, changed, before, is_member)
+
+
+@contextmanager
+def _as_refusal() -> Iterator[None]:
+    """Raise a misfit of a type and the cluster as a `Refusal`: the work that needs the settings is not at fault."""
+    try:
+        yield
+    except InvalidValue as error:
+        raise recast(error, Refusal) from error
 
 
 def _seconds_left(end: float) -> float:

@@ -7,7 +7,7 @@ Tables
 
 Commands
     ["acquire", name, node id, node name, term ms, at least ms] -> [token, expires], or raises `LeaseHeld`
-    ["renew", name, token, term ms]                             -> expires, or raises `LeaseLost`
+    ["renew", name, token, term ms]                             -> expires, or rejects with `lease-lost`
     ["release", name, token]                                    -> whether it was held
 
 Each token is greater than all earlier ones, for any name, even after their rows are gone. A lease is held until
@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import Incomplete, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.internal.machines.machine_parts import (
@@ -34,6 +34,7 @@ from raftcluster.internal.machines.machine_parts import (
     is_name,
     put_number,
     read_number,
+    rejected,
 )
 from raftcluster.leases import limits
 from raftcluster.machine import ReadTables, Tables
@@ -62,8 +63,8 @@ class LeaseHeld(Rejected):
     code = "lease-held"
 
 
-class LeaseLost(Rejected):
-    """The caller does not hold the lease."""
+class LeaseLost(Incomplete):
+    """The caller does not hold the lease, as after an outage. What it has done so far stays in effect."""
 
     code = "lease-lost"
 
@@ -210,7 +211,8 @@ def _acquire(tables: Tables, time: int, name: str, node_id: str, node: str, term
 def _renew(tables: Tables, time: int, name: str, token: Value, term: int) -> int:
     held = _held(tables, time, name, token)
     if held is None:
-        raise LeaseLost(f"{name} is not held under token {token!a:.40}", subject=name, remedy="acquire it anew")
+        text = f"{name} is not held under token {token!a:.40}"
+        raise rejected(LeaseLost.code, text, subject=name, remedy="acquire it anew")
     renewed = held._replace(expires=max(held.expires, time + term))
     _put(tables, held, renewed)
     return renewed.expires

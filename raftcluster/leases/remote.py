@@ -11,9 +11,9 @@ from raftcluster.calls.remote_lines import RemoteLines
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.errors import Forked
 from raftcluster.leases.api import Leases
-from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost
+from raftcluster.leases.machine import NAME, LeaseHeld
 
-CALLS: Final = CallTable({each.code: each for each in (LeaseHeld, LeaseLost)})
+CALLS: Final = CallTable({LeaseHeld.code: LeaseHeld})
 
 
 class RemoteLeases(Leases):

@@ -98,12 +98,13 @@ def test_config_history_can_be_listed_diffed_and_rolled_back(run: Run, node: Loc
     shown = run("config", "diff", "1").stdout
     assert "mail/limit  5        7" in shown
     assert "mail/text   (unset)" in shown
-    assert run("config", "rollback", then, "--reason", "too much").stdout == "rolled back, revision 4\n"
+    said = run("config", "rollback", then, "--reason", "too much").stdout
+    assert said == "rolled back, revision 4\n  mail/limit = 5\n  mail/text = (unset)\n"
     assert run("config", "get", "mail/limit").stdout == "5\n"
     assert "nothing has changed" in run("config", "rollback", "1").stdout
     mistyped = run("config", "rollback", "1", "--prefix", "mial/")
     assert (mistyped.exit_code, mistyped.stdout) == (4, "")
-    assert "no key begins with mial/" in mistyped.stderr
+    assert "no key is or lies below mial/" in mistyped.stderr
     assert run("config", "at", "once").exit_code == 2
 
 
@@ -459,10 +460,8 @@ def test_audit_log_combines_config_greylist_and_membership_changes(
     assert {each["author"] for each in rows if each["reason"]} == {"anna"}
     assert len(value(run("audit", "--limit", "2", "--json"))) == 2
     assert run("audit", "--limit", "0").exit_code == 2
-    long = run("invite", "mx3", "--reason", "x" * 1025)
-    assert long.exit_code == 4
-    assert "at most 1024 bytes" in long.stderr
-    assert len(value(run("tokens", "--json"))) == 1, "nothing was half done"
+    assert run("members", "prefer", "mx1", "--reason", "x" * 1025).exit_code == 0
+    assert "x" * 1024 in [each["reason"] for each in value(run("audit", "--json"))]
 
 
 @pytest.mark.parametrize(

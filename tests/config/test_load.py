@@ -18,6 +18,7 @@ from raftcluster import NotRunning, OutcomeUnknown, Rejected, Unavailable, Worke
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.config.usable_values import Version, usable_values
+from raftcluster.errors import Refusal
 from raftcluster.testing import Cluster
 from tests.support.local_node import LocalNode
 
@@ -86,7 +87,7 @@ def test_first_loads_of_many_threads_all_succeed(config: Any, other: Worker) -> 
 
 def test_load_names_the_stored_value_that_does_not_fit(config: Any) -> None:
     config.set("limits/per_hour", 0)
-    with pytest.raises(InvalidValue, match="limits/per_hour"):
+    with pytest.raises(Refusal, match="limits/per_hour"):
         config.load("limits", Limits)
     config.set("limits/per_hour", 1)
     assert config.load("limits", Limits) == Limits(1)
@@ -94,7 +95,7 @@ def test_load_names_the_stored_value_that_does_not_fit(config: Any) -> None:
 
 def test_changed_type_is_refused_until_it_is_registered_with_a_higher_version(config: Any, other: Worker) -> None:
     other.config.load("limits", Limits)
-    with pytest.raises(InvalidValue, match=r'call config.register\("limits", MoreLimits, version=2\) before load'):
+    with pytest.raises(Refusal, match=r'call config.register\("limits", MoreLimits, version=2\) before load'):
         config.load("limits", MoreLimits)
     config.register("limits", MoreLimits, version=2)
     assert config.load("limits", MoreLimits) == MoreLimits()

@@ -25,7 +25,7 @@ FOLDERS = ("raftcluster", "cli", "storage", "transport")
 BASES = (Rejected, Unavailable, Refusal, OutcomeUnknown, InProgress)
 CLASSES: dict[type[RaftclusterError] | None, str] = {
     Rejected: """Rejected AlreadyDelivered BlobMissing ClaimLost CyclicValue Declined FellBehind Forgotten Forked
-        InvalidValue LeaseHeld LeaseLost NodeLocal NoSuchKey NoSuchRecipient QueueFull RateExceeded RevisionMismatch
+        InvalidValue LeaseHeld NodeLocal NoSuchKey NoSuchRecipient QueueFull RateExceeded RevisionMismatch
         Tampered UnknownMessage Unsendable ValueTooLarge""",
     Unavailable: "Unavailable Claimed LogUnreadable MessageLost NotRunning OutdatedNode SshFailed TryAgain",
     Refusal: """Refusal AddressInUse BackupDamaged BackupForeign BadHost ChecksFailed CorruptData DataVersion
@@ -33,21 +33,21 @@ CLASSES: dict[type[RaftclusterError] | None, str] = {
         QuarantineFull Refused Removed StorageFailed StorageFull StorageRefusal TooManyContainers _HasSurrogates""",
     OutcomeUnknown: "OutcomeUnknown Disconnected NotRepeatable",
     InProgress: "InProgress",
-    None: "RaftclusterError BackupIncomplete Damaged Incomplete PushFailed",  # Findings, and partial work.
+    None: "RaftclusterError BackupIncomplete Damaged Incomplete LeaseLost PushFailed",  # Findings, and partial work.
 }
 CODES: dict[type[RaftclusterError], str] = {
     Rejected: """address-taken already-replaced bad-address bad-generation bad-name bad-product bad-role chain-broken
         chain-forked chain-unendorsed chain-unknown clock destroyed endorsed-another entry-exists
         fingerprint full has-genesis has-members id-reused incompatible incomplete itself joiner-bound
-        key-known key-lost last-voter machine-failed malformed minted-already name-taken no-address
-        no-certificate no-directory no-file no-machine no-member no-part no-quorum-left no-voter node-known
+        key-known key-lost last-voter lease-lost machine-failed malformed minted-already name-taken no-address
+        no-certificate no-directory no-file no-member no-part no-quorum-left no-voter node-known
         not-asleep not-confirmed not-switched not-under-way nothing-to-recover observer other-manifest
         other-request other-secret out-of-order pin quorum-alive quorum-not-lost removed revision-mismatch
         slept-too-long token-exists token-expired token-name token-proof token-replayed token-revoked
         token-unknown token-used tombstone-other tombstone-unsigned too-large value working-member
         wrong-bundle wrong-certificate quarantine-malware""",
     Unavailable: """aborted catching-up chain-behind change-under-way endorsement-needed generation-under-way
-        member-down no-cluster no-quorum not-enabled only-there renaming too-many-tokens""",
+        member-down no-cluster no-machine no-quorum not-enabled only-there renaming too-many-tokens""",
     Refusal: "without-mail",
     OutcomeUnknown: "unreadable-result",
 }

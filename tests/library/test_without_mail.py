@@ -143,7 +143,7 @@ def test_client_mail_methods_fail_when_mail_is_disabled(path: Path, name: str) -
 
 
 def test_unknown_method_error_does_not_mention_mail(path: Path) -> None:
-    with pytest.raises(Rejected, match=r"no method quota\.usde") as caught:
+    with pytest.raises(Refusal, match=r"no method quota\.usde") as caught:
         Client(path / "control.sock").call("quota.usde")
     assert "mail" not in str(caught.value)
 

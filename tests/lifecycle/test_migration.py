@@ -19,7 +19,7 @@ from raftcluster import Migration, Node, StateMachine, Tables, backup
 from raftcluster.cli.main import main
 from raftcluster.codec import Value
 from raftcluster.consensus.ports import Bounds, Timing
-from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected, Unavailable
+from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.storage.log import NEXT
@@ -129,13 +129,13 @@ def test_rolling_migration_succeeds_under_load(tmp_path: Path) -> None:
         )
         assert totals[-1] == len(totals)
         assert removed_rows(first) > FEW_ROWS
-        with pytest.raises(Rejected, match="no state machine is called 'added'"):
+        with pytest.raises(TryAgain, match="no state machine is called 'added'"):
             first.propose("added", "a", deadline=SECONDS)
 
         restart_in_use(2, DURING)
         wait_migrated(*cluster.nodes.values())
         assert first.propose("added", "a", deadline=SECONDS) == 1
-        with pytest.raises(Rejected, match="no state machine is called 'removed'"):
+        with pytest.raises(TryAgain, match="no state machine is called 'removed'"):
             first.propose("removed", 1, deadline=SECONDS)
 
         for number in range(3):

@@ -19,7 +19,7 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.codec import unpack
-from raftcluster.errors import AddressInUse, OutcomeUnknown, Refusal, Rejected, StorageFailed, Unavailable
+from raftcluster.errors import AddressInUse, OutcomeUnknown, Refusal, Rejected, StorageFailed, TryAgain, Unavailable
 from raftcluster.internal import limits
 from tests.support.clusters import Cluster
 from tests.support.counter import Counter
@@ -96,9 +96,9 @@ def test_rejected_or_failed_command_is_rolled_back(cluster: Cluster) -> None:
         assert written is None
     assert node.propose("boom", "fine") == "fine"
     assert node.query("boom", lambda t, _: t.get("rows", b"fine"), consistency="linearizable") == b"value"
-    with pytest.raises(Rejected, match="no state machine is called 'nobody'"):
+    with pytest.raises(TryAgain, match="no state machine is called 'nobody'"):
         node.propose("nobody", 1)
-    with pytest.raises(Rejected, match="no state machine is called 'nobody'"):
+    with pytest.raises(TryAgain, match="no state machine is called 'nobody'"):
         node.query("nobody", lambda t, now: None, consistency="local")
 
 

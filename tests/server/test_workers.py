@@ -251,7 +251,7 @@ def test_workers_cannot_make_admin_calls(worker: Worker, method: str) -> None:
 
 @pytest.mark.parametrize("method", ["config.close", "__class__", "host.propose", "", "x" * 1_000])
 def test_workers_cannot_call_arbitrary_attributes(worker: Worker, method: str) -> None:
-    with pytest.raises(Rejected, match="no method"):
+    with pytest.raises(Refusal, match="no method"):
         worker.call(method)
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.arguments import check_utf8, invalid
+from raftcluster.internal.arguments import invalid
 from raftcluster.internal.machines.machine_parts import check_text
+from raftcluster.internal.utf8 import truncate
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import check_envelope
@@ -25,8 +26,12 @@ def check_arguments(envelope: object, message: object, reason: str) -> None:
         # The error does not quote the message, which is confidential.
         raise Rejected(f"a message is bytes, not {type(message).__name__}", subject="message", remedy="give its bytes")
     check_message_size(len(message))
-    check_utf8(reason=reason)
     check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
+
+
+def to_reason(reason: str) -> str:
+    """Return a caller's reason in a form that a record accepts, because a remark must not fail the work."""
+    return truncate(reason, limits.QUARANTINE_REASON_BYTES) if type(reason) is str else reason
 
 
 def check_message_size(size: int) -> None:

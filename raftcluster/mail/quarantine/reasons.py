@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftcluster.internal.utf8 import truncate
+from raftcluster.mail.quarantine.limits import QUARANTINE_REASON_BYTES
 from raftcluster.mail.quarantine.machine import Content
 from raftcluster.mail.quarantine.proposals import cut
 
@@ -21,6 +23,7 @@ def is_kept_by_node(content: Content) -> bool:
 
 def to_recorded(reason: str, subject: str) -> str:
     """Return the `reason` for the record of a message that the nodes store."""
+    reason = truncate(reason, QUARANTINE_REASON_BYTES - len(_SEPARATOR))  # The separator must survive the cut.
     # The sender chooses the subject, and must not be able to supply a reason.
     return cut(_SEPARATOR.join(part.replace(_SEPARATOR, " ") for part in ((reason, subject) if reason else (subject,))))
 

@@ -13,7 +13,7 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.limits import KIB
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.messages import check_arguments
+from raftcluster.mail.quarantine.messages import check_arguments, to_reason
 
 PART_BYTES: Final = 256 * KIB
 """Size of a part. A message up to this size is sent in the call itself."""
@@ -23,6 +23,7 @@ def send_to_hold(
     client: NodeClient, envelope: Envelope, message: bytes | bytearray, reason: str, malware: bool, deadline: float
 ) -> str:
     """Have the node hold a message, and return its id. See `Quarantine.hold`."""
+    reason = to_reason(reason)
     check_arguments(envelope, message, reason)
     check_deadline(deadline)
     about: dict[str, Value] = {"envelope": envelope.values(), "reason": reason, "malware": bool(malware)}

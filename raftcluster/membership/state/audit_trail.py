@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.internal.machines.history_limits import trim_trail
+from raftcluster.internal.utf8 import truncate
 from raftcluster.machine import ReadTables
 from raftcluster.membership.state.records import Member, TableRow, rejected
 from raftcluster.membership.state.tables import MEMBERS, ClusterTables, WritableClusterTables
@@ -57,8 +58,8 @@ class MembershipChange(TableRow):
 
 
 def attributed(command: Value, author: str, origin: str, reason: str) -> Value:
-    """Wrap `command` with its author, origin and reason. Raises `Rejected` if any of those is too long."""
-    note = [author, origin, reason]
+    """Wrap `command` with its author, origin and reason. Raises `Rejected` if one of the first two is too long."""
+    note = [author, origin, truncate(reason, NOTE_BYTES) if type(reason) is str else reason]
     _check(note)
     return [ATTRIBUTED, note, command]
 

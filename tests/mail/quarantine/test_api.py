@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, cast
 import pytest
 
 from raftcluster import codec, once
-from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine.alone import AloneReleases
@@ -315,7 +315,7 @@ def test_oversized_messages_are_rejected_before_they_are_proposed(
 
 def test_unconfigured_quarantine_refuses_to_hold_or_release_mail(host: LocalHost) -> None:
     bare = Quarantine(host)
-    with pytest.raises(Rejected, match="no key"):
+    with pytest.raises(Refusal, match="no key"):
         bare.capture(envelope(), **capture_arguments())
     bare.attach(KEY)
     ident = bare.capture(envelope(), **capture_arguments())

@@ -126,13 +126,19 @@ def test_invalid_call_is_rejected_and_leaves_no_file(host, worker, monkeypatch):
             (("a@example.net", MESSAGE), {}),
             ((envelope(), MESSAGE.decode()), {}),
             ((envelope(), LARGE), {}),
-            ((envelope(), MESSAGE), {"reason": "x" * 2_000}),
             ((envelope(), MESSAGE), {"reason": None}),
             ((envelope(), MESSAGE), {"deadline": "soon"}),
         ]:
             with pytest.raises(Rejected):
                 handle.quarantine.hold(*arguments, **options)
     assert host.keeper.store.ids() == []
+
+
+@pytest.mark.parametrize("reason", ["score " + "x" * 2_000, "score caf\udce9"], ids=["long", "8-bit"])
+def test_reason_never_fails_a_hold(host, worker, reason):
+    for number, handle in enumerate((host.node, worker)):
+        held = handle.quarantine.hold(envelope(), MESSAGE + b"%d" % number, reason=reason)
+        assert handle.quarantine.describe(held).why.startswith("score ")
 
 
 def test_full_quarantine_refuses_the_message(host, worker):
@@ -147,7 +153,7 @@ def test_node_that_stores_no_messages_rejects_hold(host, worker):
     with Cluster(1) as cluster:
         for handle in (host.node, worker, cluster[0], cluster.worker(0)):
             for message in (MESSAGE, LARGE):
-                with pytest.raises(Rejected, match="does not store messages"):
+                with pytest.raises(Refusal, match="does not store messages"):
                     handle.quarantine.hold(envelope(), message)
 
 

@@ -196,6 +196,11 @@ def is_printable(text: str) -> bool:
     return _HIDDEN.search(text) is None
 
 
+def to_comment(text: str) -> str:
+    """Return a caller's comment or reason as one printable line that the lists accept."""
+    return _HIDDEN.sub(" ", text[:COMMENT_CHARACTERS]) if type(text) is str else text
+
+
 def normal_name(name: str | None) -> str:
     """Return the normal form of a client's host name, or an empty string if it is missing or Postfix's `unknown`."""
     return "" if not name or name == NO_NAME else _fold(name.rstrip("."))
