@@ -39,7 +39,7 @@ from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.machine import selection
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.maillog import cluster_logs
-from raftcluster.mail.quarantine.copies import copies
+from raftcluster.mail.quarantine.copies import copies, second_copy
 from raftcluster.membership.joining import join_protocol
 from raftcluster.membership.state import machine as cluster
 from raftcluster.storage import directory
@@ -63,7 +63,7 @@ MODULES = (
 )
 LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATED", "_TYPES"}
 """Collections that grow with the names."""
-ON_STREAMS: dict[str, str] = {}
+ON_STREAMS = {"stream kind quarantine-copy": "It does not announce the kind, and so is polled on the kind `quarantine`."}
 """Additions to streams that need no feature -> what a released node does with each."""
 RENAMED = {"membership.state.audit_trail.MAX_ENTRIES": "HISTORY_REVISIONS"}
 """A constant as a release has recorded it -> its present name, without module and leading underscore."""
@@ -111,7 +111,7 @@ def names() -> dict[str, str]:
     for message, fields in messages._KNOWN.items():
         required = messages._REQUIRED[message]
         found[f"message {message}"] = " ".join(f if f in required else f"[{f}]" for f in sorted({*fields} - {"type"}))
-    add("stream kind", (*handshake.KINDS, cluster_logs.STREAM, copies.STREAM, recent.STREAM))
+    add("stream kind", (*handshake.KINDS, cluster_logs.STREAM, copies.STREAM, second_copy.COPY_STREAM, recent.STREAM))
     for path, source in checkout.sources("raftcluster").items():
         add(
             "stream field",

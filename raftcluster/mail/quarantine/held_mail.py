@@ -1,8 +1,8 @@
 """The held mail of one host: accepts messages for `node.quarantine`, and hands released ones back to Postfix.
 
-A message is written to the store, then captured, and only then acknowledged. If the acknowledgment is lost, Postfix
-sends the same bytes again, perhaps days later. Their fingerprint identifies the existing file and its id, which makes
-the repeated capture a no-op.
+A message is written to the store, captured, copied to a second host, and only then acknowledged. If the acknowledgment
+is lost, Postfix sends the same bytes again, perhaps days later. Their fingerprint identifies the existing file and its
+id, which makes the repeated capture a no-op.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import hashlib
 import math
 import re
 import smtplib
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -30,6 +29,7 @@ from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.attachment import Deliver
 from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
+from raftcluster.mail.quarantine.copies.second_copy import NewMessage, SecondCopy
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
@@ -42,7 +42,7 @@ from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search.index import SearchIndex
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings
-from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.store import IdLocks, MessageStore
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from raftcluster.mail.quarantine.uploads import Uploads
 from raftcluster.status import OptionalStatus
@@ -93,9 +93,10 @@ class HeldMail:
         self.store = MessageStore(folder, size)
         self.unacknowledged = Unacknowledged(self.store)
         self.copies = Copies(context.host, context.links, context.local, self.store, self._join_times)
+        self.second_copy = SecondCopy(context.links, self.copies)
         self._only_copies = OnlyCopies(context.host.id, self._join_times, self.store, self.copies)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
-        self._naming = threading.Lock()
+        self._naming = IdLocks()
         self._loop = ""
         self.room = StoreRoom(context.host, self.store, self.copies.limits_of_others)
         delivery = PostfixDelivery(self._connect)
@@ -117,6 +118,7 @@ class HeldMail:
         """Stop receiving. Idempotent."""
         self.receiver.close()
         self.uploads.close()
+        self.second_copy.close()
 
     def hand_over(self) -> None:
         """Stop receiving, and give the members a moment to fetch the messages that only this host has."""
@@ -138,7 +140,8 @@ class HeldMail:
     ) -> str:
         """Hold a message and return its id. Idempotent: the same message is held only once.
 
-        `source` names the caller in the mail log. Raises the errors of `MessageStore.put` and `Quarantine.capture`.
+        `source` names the caller in the mail log. Raises the errors of `MessageStore.put`, `Quarantine.capture` and
+        `SecondCopy.make`.
         """
         end = time.monotonic() + deadline
         digest = hashlib.sha256(message).digest()
@@ -148,11 +151,14 @@ class HeldMail:
             try:
                 # A capture under this node's former name would be a different command.
                 self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(ident)))
+                is_retry = True
             except UnknownMessage:
+                is_retry = False
                 recorded = to_recorded(reason, first.get("subject", ""))
                 lifetime = self._host.query(NAME, _read_lifetime)
                 capture = internals(self._quarantine).capture
                 capture(envelope, digest, len(message), ident, recorded, lifetime, ident, _step_seconds(end))
+        self.second_copy.make(NewMessage(ident, digest, message, is_retry), end)
         self.unacknowledged.acknowledge(ident)
         self._report(ident, envelope, first, source)
         return ident
@@ -239,7 +245,7 @@ class HeldMail:
         *sender, recipients = envelope.values()
         fingerprint = hashlib.sha256(codec.pack([sender, sorted(recipients), digest])).hexdigest()[:FINGERPRINT_DIGITS]
         with ExitStack() as protection:
-            with self._naming:  # A retry can overtake the first attempt.
+            with self._naming.of(fingerprint):  # A retry can overtake the first attempt.
                 ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
                 protection.enter_context(self.copies.capturing(ident))
                 with self.room.reserved(0 if ident in self.store else len(message), seconds):

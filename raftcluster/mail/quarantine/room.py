@@ -70,6 +70,9 @@ class StoreRoom(Background):
         self._host = host
         self._store = store
         self._evicting = threading.Lock()
+        self._arriving_lock = threading.Lock()
+        # Total size of the new messages that are being written, all of which need room.
+        self._arriving_bytes = 0
         self._limits_of_others = limits_of_others
         # Why the last eviction could not free space on this host, and what to do about it.
         self._eviction_blocker = ""
@@ -84,9 +87,14 @@ class StoreRoom(Background):
 
         If the block raises `QuarantineFull`, the reason is recorded for `refusal`.
         """
-        if self._store.size + needed > self._store.limit:
-            self.make_room(needed, deadline)
+        store = self._store
+        counted = needed if needed <= store.limit else 0  # Nothing is evicted for a message that can never fit.
+        with self._arriving_lock:
+            self._arriving_bytes += counted
+            arriving = min(self._arriving_bytes, store.limit)
         try:
+            if counted and store.size + arriving > store.limit:
+                self.make_room(arriving, deadline)
             yield
         except QuarantineFull as error:
             if needed > self._store.limit:
@@ -95,6 +103,9 @@ class StoreRoom(Background):
             self._refused_bytes = needed
             self._refusal = f"marked mail waits in Postfix's queue: {error}"
             raise
+        finally:
+            with self._arriving_lock:
+                self._arriving_bytes -= counted
         self._refusal = ""
 
     def refusal(self) -> str:

@@ -31,6 +31,7 @@ _PROBE: Final = ".probe.new"
 
 The name looks like that of an unfinished file, so a probe file left by a crash is deleted at the next start.
 """
+_LOCKS: Final = 128
 _NAMES_PER_STEP: Final = 5_000
 """Number of directory entries read in one step."""
 
@@ -40,6 +41,17 @@ def count_messages(folder: Path) -> int:
     with refusals(folder), suppress(FileNotFoundError), os.scandir(folder) as entries:
         return sum(bool(_ID.fullmatch(entry.name)) for entry in entries)
     return 0
+
+
+class IdLocks:
+    """Striped locks for messages. Different messages rarely share one, so their writes can share the disk's flushes."""
+
+    def __init__(self) -> None:
+        self._locks = [threading.Lock() for _ in range(_LOCKS)]
+
+    def of(self, key: str) -> threading.Lock:
+        """Return the lock for an id or a fingerprint."""
+        return self._locks[hash(key) % _LOCKS]
 
 
 class MessageStore:
@@ -54,9 +66,11 @@ class MessageStore:
         self.folder = folder
         self.limit = limit
         # Held while a file changes.
-        self._writing = threading.Lock()
-        # Guards `_files`. A separate lock, so that readers never wait for a disk write.
+        self._writing = IdLocks()
+        # Guards `_files` and `_reserved`. A separate lock, so that readers never wait for a disk write.
         self._files_lock = threading.Lock()
+        # Bytes by which the writes in progress will grow the store.
+        self._reserved = 0
         self._files = FileSizes()
         self._unlisted: Iterator[os.DirEntry[str]] | None = None
         self._is_listed = False
@@ -115,28 +129,34 @@ class MessageStore:
 
     def check_room(self, growth: int) -> None:
         """Raise `QuarantineFull` unless `growth` more bytes fit in the store and on its disk. May raise `OSError`."""
-        if growth > 0 and self.size + growth > self.limit:
-            text = f"the quarantine has no room for {growth} bytes: {self.size} of {self.limit} are used"
-            raise QuarantineFull(text, subject="quarantine", remedy=SIZE_REMEDY)
         free = shutil.disk_usage(self.folder).free
-        if free - growth < QUARANTINE_RESERVE_BYTES:
-            text = f"the disk's last {free} free bytes are reserved for the node"
-            raise QuarantineFull(text, subject="quarantine", remedy="free disk space")
+        with self._files_lock:
+            self._check_room(growth, free)
 
     def put(self, ident: str, message: bytes | bytearray) -> None:
         """Write a message durably. Raises `QuarantineFull` and storage errors."""
         path = self._path(ident)
         self._finish_listing()
-        with self._writing, refusals(path):
-            self.check_room(len(message) - (self._files.get(ident) or 0))
-            replace_file(path, message)
-            self._update_index(ident, len(message))
+        with self._writing.of(ident), refusals(path):
+            with self._files_lock:
+                growth = len(message) - (self._files.get(ident) or 0)
+            self._reserve(growth)
+            is_written = False
+            try:
+                replace_file(path, message)
+                is_written = True
+            finally:
+                with self._files_lock:  # In one step, so that a concurrent write counts these bytes exactly once.
+                    self._reserved -= max(growth, 0)
+                    if is_written:
+                        self._files.remove(ident)
+                        self._files.add(ident, len(message))
 
     def probe(self) -> None:
         """Test the disk: write a file as `put` does, and delete it. Raises storage errors."""
         path = self.folder / _PROBE
         self._finish_listing()
-        with self._writing, refusals(path):
+        with self._writing.of(_PROBE), refusals(path):
             replace_file(path, b"probe\n")
             path.unlink()
 
@@ -156,7 +176,7 @@ class MessageStore:
         """
         path = self._path(ident)
         self._finish_listing()
-        with self._writing, refusals(path):
+        with self._writing.of(ident), refusals(path):
             with suppress(FileNotFoundError):
                 if path.stat().st_mtime >= written_before:
                     return
@@ -188,11 +208,26 @@ class MessageStore:
         """Refresh the in-memory entry of a message, whose file may have been added or deleted by hand."""
         path = self._path(ident)
         self._finish_listing()
-        with self._writing, refusals(path):
+        with self._writing.of(ident), refusals(path):
             try:
                 self._update_index(ident, path.stat().st_size)
             except FileNotFoundError:
                 self._update_index(ident, None)
+
+    def _reserve(self, growth: int) -> None:
+        free = shutil.disk_usage(self.folder).free
+        with self._files_lock:
+            self._check_room(growth, free)
+            self._reserved += max(growth, 0)
+
+    def _check_room(self, growth: int, free: int) -> None:
+        used = self.size + self._reserved
+        if growth > 0 and used + growth > self.limit:
+            text = f"the quarantine has no room for {growth} bytes: {used} of {self.limit} are used"
+            raise QuarantineFull(text, subject="quarantine", remedy=SIZE_REMEDY)
+        if free - self._reserved - growth < QUARANTINE_RESERVE_BYTES:
+            text = f"the disk's last {free} free bytes are reserved for the node"
+            raise QuarantineFull(text, subject="quarantine", remedy="free disk space")
 
     def _finish_listing(self) -> None:
         while self.read_more():

@@ -13,13 +13,12 @@ from __future__ import annotations
 
 import math
 import os
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
 from raftcluster.internal.reporting.loggers import get_queued_logger
-from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.store import IdLocks, MessageStore
 from raftcluster.storage.directory import read_file, refusals, sync_directory
 
 UNACKNOWLEDGED_FOLDER: Final = "quarantine-unacknowledged"
@@ -33,7 +32,7 @@ class Unacknowledged:
     def __init__(self, store: MessageStore) -> None:
         self._store = store
         self._folder = store.folder.with_name(UNACKNOWLEDGED_FOLDER)
-        self._lock = threading.Lock()
+        self._locks = IdLocks()
         # Unacknowledged messages that this process has written. Their capture may be in progress.
         self._written: set[str] = set()
 
@@ -41,7 +40,7 @@ class Unacknowledged:
         """Return the subset of `ids` that is marked as unacknowledged."""
         marked = set()
         for ident in self._names().intersection(ids):
-            with self._lock:
+            with self._locks.of(ident):
                 if self._is_marked(ident):
                     marked.add(ident)
         return marked
@@ -51,7 +50,7 @@ class Unacknowledged:
 
         Raises the same errors as `MessageStore.put`.
         """
-        with self._lock:
+        with self._locks.of(ident):
             may_be_acknowledged = ident in self._store and not self._is_marked(ident)
             self._store.put(ident, message)
             if may_be_acknowledged:
@@ -68,7 +67,7 @@ class Unacknowledged:
     def acknowledge(self, ident: str) -> None:
         """Remove a message's mark durably. Call this before replying with 250. Raises storage errors."""
         with refusals(self._folder), suppress(FileNotFoundError):
-            with self._lock:
+            with self._locks.of(ident):
                 self._written.discard(ident)
                 (self._folder / ident).unlink(missing_ok=True)
             sync_directory(self._folder)
@@ -78,14 +77,14 @@ class Unacknowledged:
 
         Call this only for a message that has no record. Raises storage errors.
         """
-        with self._lock:
+        with self._locks.of(ident):
             if self._is_marked(ident) and ident not in self._written:
                 self._store.remove(ident, written_before=math.inf)
 
     def remove_outdated(self) -> None:
         """Remove the marks of files that were deleted or rewritten. Best effort, since a stale mark is harmless."""
         for ident in self._names():
-            with self._lock, suppress(OSError):
+            with self._locks.of(ident), suppress(OSError):
                 if not self._is_marked(ident):
                     self._written.discard(ident)
                     (self._folder / ident).unlink()

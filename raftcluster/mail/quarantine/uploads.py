@@ -16,7 +16,7 @@ from typing import Final
 from raftcluster.errors import Unavailable
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.concurrency.jobs import Job
-from raftcluster.mail.quarantine.incoming import IncomingMessage, Intake
+from raftcluster.mail.quarantine.incoming import QUARANTINE_LOADED_BYTES, IncomingMessage, Intake
 from raftcluster.mail.quarantine.messages import check_message_size
 from raftcluster.storage.directory import refusals
 
@@ -40,8 +40,11 @@ class Uploads:
         self._intake = Intake(folder, job)
         self._uploads: dict[bytes, _Upload] = {}
         self._lock = threading.Lock()
-        # One message at a time is loaded, which bounds the memory.
-        self._loading = threading.Lock()
+        # Guards `_loaded_bytes`, and is notified when they drop.
+        self._unloaded = threading.Condition()
+        self._loaded_bytes = 0
+        # Held while a message waits for memory, so that small ones cannot starve a large one.
+        self._turn = threading.Lock()
 
     def add(self, name: bytes, offset: int, part: bytes) -> int:
         """Append `part` if the upload has `offset` bytes so far, and return the number of bytes that it then has.
@@ -78,9 +81,9 @@ class Uploads:
             if upload is None or upload.message.size != size:
                 yield None
                 return
-            if not self._loading.acquire(timeout=max(0.0, min(seconds, threading.TIMEOUT_MAX))):
+            if not self._reserve_memory(size, max(0.0, min(seconds, threading.TIMEOUT_MAX))):
                 raise _busy("timed out waiting for other large messages to be stored")
-            stack.callback(self._loading.release)
+            stack.callback(self._release_memory, size)
             with refusals(self._intake.folder):
                 message = stack.enter_context(upload.message.content())
             yield message
@@ -90,6 +93,29 @@ class Uploads:
         with self._lock:
             while self._uploads:
                 self._uploads.popitem()[1].room.close()
+
+    def _reserve_memory(self, size: int, seconds: float) -> bool:
+        """Wait until a message fits in the memory budget or is the only one. Return False after `seconds`."""
+
+        def fits() -> bool:
+            return not self._loaded_bytes or self._loaded_bytes + size <= QUARANTINE_LOADED_BYTES
+
+        end = time.monotonic() + seconds
+        if not self._turn.acquire(timeout=seconds):
+            return False
+        try:
+            with self._unloaded:
+                if not self._unloaded.wait_for(fits, end - time.monotonic()):
+                    return False
+                self._loaded_bytes += size
+                return True
+        finally:
+            self._turn.release()
+
+    def _release_memory(self, size: int) -> None:
+        with self._unloaded:
+            self._loaded_bytes -= size
+            self._unloaded.notify()
 
     def _begin(self, name: bytes, now: float) -> _Upload:
         if self._intake.is_busy():

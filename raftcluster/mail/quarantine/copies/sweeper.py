@@ -80,6 +80,10 @@ class Sweeper:
                 self._in_progress -= Counter([ident])
                 self._settled_at[ident] = time.monotonic() + grace_seconds
 
+    def is_capturing(self, ident: str) -> bool:
+        """Return True during a `capturing` block for this message."""
+        return ident in self._in_progress
+
     def note_gone(self, ids: Sequence[str]) -> None:
         """Schedule the files of these messages for deletion, because their records were removed."""
         self._gone.add(filter(self._store.has_noted, ids))
