@@ -27,14 +27,17 @@ from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.dns.blocklists import without_keys
 from raftcluster.mail.greylist.interface import CorrespondentsInterface, GreylistInterface
 from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS, Verdict
 
 if TYPE_CHECKING:
     from raftcluster.mail.greylist.api import Greylist
+    from raftcluster.mail.greylist.checking import Form
     from raftcluster.mail.greylist.lists.remote import RemoteLists
     from raftcluster.mail.greylist.records.remote import RemoteRecords
+    from raftcluster.mail.greylist.stages.answer_sheet import OnAnswers
 
 WORKER_CHECK_SECONDS: Final = 60.0
 """Maximum deadline for a worker's check."""
@@ -49,7 +52,12 @@ _ADDRESS: Final = frozenset((str, bytes))
 _OPTIONAL_TEXT: Final = frozenset((str, NoneType))
 _FLAG: Final = frozenset((bool,))
 _FIELD_TYPES: Final = (_TEXT, _ADDRESS, _ADDRESS, _OPTIONAL_TEXT, _OPTIONAL_TEXT, _FLAG, _FLAG, _TEXT)
-_CHECK_TYPES: Final = frozenset(product(*_FIELD_TYPES, (float,)))
+_FIELDS: Final = len(_FIELD_TYPES)
+"""Number of the arguments that describe a mail. The worker's own `on_unavailable` may follow, and then the deadline."""
+_CHECK_TYPES: Final = frozenset((*product(*_FIELD_TYPES, (float,)), *product(*_FIELD_TYPES, _TEXT, (float,))))
+_LIST_TYPES: Final = ([list] * _FIELDS + [float], [list] * (_FIELDS + 1) + [float])
+_FALLBACK_MINOR: Final = 10
+"""The lowest revision of the protocol at which a node accepts the worker's `on_unavailable`."""
 _VERDICT_FIELDS: Final = attrgetter(*Verdict.__slots__)
 
 
@@ -71,6 +79,10 @@ def is_check(fields: Value) -> bool:
 
 
 def _submit_check(extension: _Owner, fields: Value, on_verdict: OnResult) -> None:
+    if len(fields) > _FIELDS + 1:
+        *columns, deadline = ([each] for each in fields)
+        _submit_with_fallback(extension, columns, deadline[0], "single", partial(_answer_single, on_verdict))
+        return
     client, sender, recipient, client_name, instance, authenticated, spf_pass, helo, deadline = fields
     greylist = extension.greylist
     source = _SOURCE
@@ -91,6 +103,32 @@ def _submit_check(extension: _Owner, fields: Value, on_verdict: OnResult) -> Non
         source=source,
         deadline=min(deadline, WORKER_CHECK_SECONDS) * NODE_SHARE,
     )
+
+
+def _answer_single(on_verdict: OnResult, places: Sequence[int], answers: Sequence[Verdict | RaftclusterError]) -> None:
+    if isinstance(answer := answers[0], Verdict):
+        on_verdict(answer, None)
+    else:
+        on_verdict(None, answer)
+
+
+def _submit_with_fallback(
+    extension: _Owner, columns: Sequence[Value], deadline: float, form: Form, on_answers: OnAnswers
+) -> None:
+    """Check mails for a worker that has its own `on_unavailable`, which is the last of the `columns`."""
+    *columns, fallbacks = columns
+    action: Action = DEFER if fallbacks[0] == DEFER else PASS
+
+    def answer(places: Sequence[int], answers: Sequence[Verdict | RaftclusterError]) -> None:
+        on_answers(places, [_early_error() if each is WITHOUT_SETTINGS else each for each in answers])
+
+    seconds = min(deadline, WORKER_CHECK_SECONDS) * NODE_SHARE
+    # Not through `internals`, which builds a record for each call.
+    extension.greylist._submit_with_fallback(answer, _to_mails(columns), seconds, form, _SOURCE, action)  # noqa: SLF001
+
+
+def _without_fallback(arguments: Value, minor: int) -> Value:
+    return arguments if minor >= _FALLBACK_MINOR else [*arguments[:_FIELDS], arguments[-1]]
 
 
 def _answer_early_check(
@@ -124,7 +162,12 @@ def _probe_check(extension: _Owner) -> None:
 
 
 CHECK: Final = CALLS.add(
-    SocketCall("check", shortcut=Shortcut(is_check, _submit_check, _verdict_fields, "checks", _probe_check))
+    SocketCall(
+        "check",
+        shortcut=Shortcut(
+            is_check, _submit_check, _verdict_fields, "checks", _probe_check, for_older_node=_without_fallback
+        ),
+    )
 )
 
 
@@ -134,17 +177,25 @@ def has_field_types(columns: Sequence[Sequence[object]]) -> bool:
 
 
 def _is_list(arguments: Value) -> bool:
-    if type(arguments) is not list or list(map(type, arguments)) != [list] * len(_FIELD_TYPES) + [float]:
+    if type(arguments) is not list or list(map(type, arguments)) not in _LIST_TYPES:
         return False
     *columns, deadline = arguments
     sizes = set(map(len, columns))
-    return len(sizes) == 1 and 0 < sizes.pop() <= LIST_ITEMS and deadline > 0 and has_field_types(columns)
+    return len(sizes) == 1 and 0 < sizes.pop() <= LIST_ITEMS and deadline > 0 and has_field_types(columns[:_FIELDS])
+
+
+def _to_mails(columns: Sequence[Value]) -> list[Mail]:
+    clients, senders, recipients, client_names, instances, authenticated, spf_pass, helos = columns
+    rows = zip(clients, client_names, senders, recipients, instances, authenticated, spf_pass, helos, repeat(""))
+    return list(map(tuple.__new__, repeat(Mail), rows))  # `Mail(...)` costs several times as much.
 
 
 def _submit_list(extension: _Owner, arguments: Value, on_result: OnResult) -> None:
-    clients, senders, recipients, client_names, instances, authenticated, spf_pass, helos, deadline = arguments
-    rows = zip(clients, client_names, senders, recipients, instances, authenticated, spf_pass, helos, repeat(""))
-    mails: list[Mail] = list(map(tuple.__new__, repeat(Mail), rows))  # `Mail(...)` costs several times as much.
+    *columns, deadline = arguments
+    if len(columns) > _FIELDS:
+        _submit_with_fallback(extension, columns, deadline, "each", lambda *answered: on_result(answered, None))
+        return
+    mails = _to_mails(columns)
     greylist = extension.greylist
     is_early = not extension.knows_settings()
 
@@ -165,7 +216,15 @@ def _submit_list(extension: _Owner, arguments: Value, on_result: OnResult) -> No
 CHECK_MANY: Final = CALLS.add(
     SocketCall(
         "greylist.check_many",
-        shortcut=Shortcut(_is_list, _submit_list, _verdict_fields, "checks", _probe_check, list_of=CHECK),
+        shortcut=Shortcut(
+            _is_list,
+            _submit_list,
+            _verdict_fields,
+            "checks",
+            _probe_check,
+            list_of=CHECK,
+            for_older_node=_without_fallback,
+        ),
     )
 )
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from raftcluster.errors import Excluded, OutcomeUnknown, Removed, StorageRefusal, Unavailable
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
+from raftcluster.mail.greylist.reasons import REASONS
 from raftcluster.mail.greylist.reply import to_reply
 
 CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed, Excluded)
@@ -61,6 +62,11 @@ WITHOUT_SETTINGS: Final = Verdict(
 It defers, because only a deferral can be made good later. Postfix and workers do not get it, since they have their own
 fallback for a node that is stopped.
 """
+
+
+def is_undecided(verdict: Verdict) -> bool:
+    """Return True if neither the cluster nor the node's own table has decided, so that a fallback applies."""
+    return verdict.degraded and verdict.reason not in REASONS
 
 
 def undecided(action: Action, reason: str, delay: float, text: str, recipient: str | bytes) -> Verdict:

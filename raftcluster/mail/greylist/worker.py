@@ -5,8 +5,9 @@ passes. For other mail, the reason is logged, and the worker's argument `on_unav
 the last known value of the setting of that name does, and mail passes as long as none is known. The node counts such
 verdicts as soon as it is reachable again. A check with an `instance` counts only once, however often it is retried.
 
-The argument also replaces the node's own fallback, as when the node has no quorum. A verdict from the node's own table
-is a decision, and stands: otherwise one of two hosts would defer even known senders while the other one is down.
+The argument is sent with each check, and replaces the node's own fallback, as when the node has no quorum. A verdict
+from the node's own table is a decision, and stands: otherwise one of two hosts would defer even known senders while the
+other one is down.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from raftcluster.mail.greylist.checking import Form, GreylistChecks
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
-from raftcluster.mail.greylist.reasons import AUTHENTICATED, REASONS
+from raftcluster.mail.greylist.reasons import AUTHENTICATED
 from raftcluster.mail.greylist.remote import (
     CHECK,
     CHECK_MANY,
@@ -63,7 +64,7 @@ from raftcluster.mail.greylist.stages.sliced_list import (
     SliceSteps,
     slices,
 )
-from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, is_undecided, undecided
 from raftcluster.mail.text import cut
 
 _UNSENT: Final = (Unavailable, Unsendable)
@@ -210,6 +211,8 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         """Return the call for a slice of valid mails."""
         deadline = max(float(deadline), _LEAST_SECONDS)
         patience = self._lasting.patience(deadline)
+        if self._on_unavailable is not None:
+            columns = [*columns, [self._on_unavailable] * len(columns[0])]
         return OutgoingCall(CHECK_MANY, [*columns, deadline], None, deadline, patience, with_timeout=_with_deadline)
 
     def _call_back_list(
@@ -241,6 +244,8 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
             check_deadline(deadline)
             check_types(mail)
             fields[-2] = cut(helo or "")  # HELO may be bytes.
+        if self._on_unavailable is not None:
+            fields.insert(-1, self._on_unavailable)
         return OutgoingCall(
             CHECK, fields, None, deadline, self._lasting.patience(deadline), with_timeout=_with_deadline
         )
@@ -262,7 +267,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         if verdict is None or known != value:
             verdict = Verdict(*value)
             self._last = value, verdict
-        if verdict.degraded and self._on_unavailable not in (None, verdict.action) and verdict.reason not in REASONS:
+        if self._on_unavailable not in (None, verdict.action) and is_undecided(verdict):  # The node runs 2.0.
             return self._fall_back(connection, mails, verdict.reason, "the cluster did not decide", verdict.reason)
         return [verdict] * len(mails)
 
