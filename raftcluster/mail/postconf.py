@@ -327,6 +327,22 @@ def change_times(directory: Path) -> list[int] | None:
         return None
 
 
+def ip_versions(inet_protocols: str) -> set[int]:
+    """Return the IP versions that Postfix uses with this value of `inet_protocols`. An unknown value allows both."""
+    named = split_list(inet_protocols)
+    return {version for version in (4, 6) if f"ipv{version}" in named and "all" not in named} or {4, 6}
+
+
+def connectable_host(host: str, inet_protocols: str) -> str:
+    """Return the host to which Postfix must connect to reach a server of ours that listens on `host`.
+
+    A wildcard becomes a loopback address. Our servers take `::` to mean all addresses, also those of IPv4.
+    """
+    if host not in ("", "0.0.0.0", "::"):
+        return host
+    return "127.0.0.1" if host == "0.0.0.0" or 4 in ip_versions(inet_protocols) else "::1"
+
+
 def postconf(*arguments: str, directory: str | os.PathLike[str] | None = None) -> str:
     """Run `postconf` and return its output. Raises `Refusal` if it is not installed, fails or times out."""
     return _run_postconf(arguments, directory).stdout

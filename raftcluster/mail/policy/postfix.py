@@ -10,7 +10,8 @@ from raftcluster.errors import Refusal
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.greylist.machine.settings import Unavailable
 from raftcluster.mail.policy.protocol import unavailable_action
-from raftcluster.mail.postconf import postconf
+from raftcluster.mail.postconf import connectable_host, postconf
+from raftcluster.transport import sockets
 
 log = get_queued_logger("raftcluster.policy")
 WATCHDOG_SECONDS: Final = 5  # Minimum for Postfix's timeout, which must exceed the deadline of a check.
@@ -33,12 +34,14 @@ def to_smtpd_address(address: str) -> str:
     """Return the policy server's `address` in the form in which Postfix's smtpd can reach it.
 
     smtpd runs in Postfix's queue directory, and in a chroot sees nothing else. A Unix socket below that directory is
-    therefore given as a relative path, which works with and without a chroot. Any other address is returned unchanged,
-    and for a Unix socket a warning is logged.
+    therefore given as a relative path, which works with and without a chroot. For any other Unix socket, a warning
+    is logged. An address that stands for all addresses becomes a loopback address.
     """
     kind, _, path = address.partition(":")
     if kind != "unix":
-        return address
+        host, _, port = path.rpartition(":")
+        protocols = _parameter("inet_protocols") if host == "[::]" else ""  # No other address is worth a process.
+        return f"{kind}:{sockets.text((connectable_host(host.strip('[]'), protocols), int(port)))}"
     queue, socket = Path(queue_directory()).resolve(), Path(path).resolve()
     if socket.is_relative_to(queue):
         return f"unix:{socket.relative_to(queue)}"
@@ -53,7 +56,12 @@ def to_smtpd_address(address: str) -> str:
 
 def queue_directory() -> str:
     """Return Postfix's queue directory as reported by `postconf`, or Postfix's default if that fails."""
+    return _parameter("queue_directory") or QUEUE_DIRECTORY
+
+
+def _parameter(name: str) -> str:
+    """Return the value of a parameter in main.cf, or "" if `postconf` fails."""
     try:
-        return postconf("-xh", "queue_directory").strip() or QUEUE_DIRECTORY
+        return postconf("-xh", name).strip()
     except Refusal:
-        return QUEUE_DIRECTORY
+        return ""

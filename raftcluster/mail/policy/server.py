@@ -193,7 +193,9 @@ class PolicyServer:
             opened.callback(self._poller.close)
             self._connections = self._poller.connections
             if self._address[1] is not None:
-                self._listen = f"inet:{sockets.text(listeners[0].getsockname()[:2])}"
+                # Of the addresses of a name such as `localhost`, prefer IPv4, which few sites turn off in Postfix.
+                named = min(listeners, key=lambda each: each.family)
+                self._listen = f"inet:{sockets.text(named.getsockname()[:2])}"
             thread.start()
             opened.pop_all()
         self._thread = thread

@@ -18,7 +18,7 @@ from raftcluster.mail.postfix import (
     syntax,
 )
 from raftcluster.mail.postfix.edits import Edits
-from raftcluster.mail.postfix.use import PostfixUse, to_endpoint
+from raftcluster.mail.postfix.use import PostfixUse, ip_version_fault, require_ip_version, to_endpoint
 
 OLDEST_POSTFIX = (3, 0)
 
@@ -63,6 +63,8 @@ def edits_for(use: PostfixUse, directory: str | os.PathLike[str] | None) -> Edit
     if use.quarantine is not None:
         node = to_endpoint(use.quarantine)
         with edits.all_or_none("the quarantine"):
+            require_ip_version(configuration, node, "--quarantine")
+            require_ip_version(configuration, to_endpoint(use.release), "--release")
             quarantine_lines.add_lines(edits, configuration, node, to_endpoint(use.release), use.marked_by)
     has_commands = any(not line.startswith("#") for line in edits.lines)
     if edits.refusals and not has_commands:
@@ -118,6 +120,10 @@ def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
         findings += check_without_folder(configuration)
     if use.quarantine is not None:
         node = to_endpoint(use.quarantine)
+        for option, endpoint in (("--quarantine", node), ("--release", to_endpoint(use.release))):
+            if fault := ip_version_fault(configuration, endpoint):
+                remedy = f"Give {option} an address of the other IP version."
+                findings.append(Finding("error", "quarantine", "inet_protocols", f"{fault}.", remedy))
         findings += quarantine_check.check(configuration, node, to_endpoint(use.release), use.marked_by)
     elif use.has_no_quarantine:
         findings += quarantine_check.check_without_quarantine(configuration)

@@ -28,7 +28,7 @@ from raftcluster.mail.postfix.api import findings_in, first_feature, in_order
 from raftcluster.mail.postfix.instances import other_instances
 from raftcluster.mail.postfix.restrictions import Restriction
 from raftcluster.mail.postfix.table_text import FILE_TABLE_TYPES, read_entries
-from raftcluster.mail.postfix.use import RUN_LINES, PostfixUse, to_endpoint
+from raftcluster.mail.postfix.use import RUN_LINES, PostfixUse, ip_version_fault, to_endpoint
 
 _SAMPLE_MARKS: Final = ("X-Spam: Yes", "X-Spam-Flag: YES")
 """Sample headers on which a rule for marked mail is tested."""
@@ -297,6 +297,11 @@ class _Examiner:
     def _greet_policy_service(self, server: MasterService, question: Restriction) -> None:
         """Connect to a policy service as `server` would, provided that it is on this host."""
         asked = policy_services.address(question.argument)
+        if fault := ip_version_fault(self._configuration, policy_services.endpoint(asked)):
+            # For the node's own server, `greylisting_check` has reported it.
+            if not (self._use.policy and policy_services.is_server(self._configuration, asked, self._use.policy)):
+                self._add_finding("warning", question.setting, f"{fault}.", "Name an address of the other IP version.")
+            return
         try:
             if asked.startswith("unix:"):
                 # In the chroot, even an absolute path begins at the queue directory.

@@ -16,7 +16,7 @@ from raftcluster.mail.postfix.restrictions import (
     Restriction,
     restrictions,
 )
-from raftcluster.mail.postfix.use import RUN_LINES
+from raftcluster.mail.postfix.use import RUN_LINES, ip_version_fault
 from raftcluster.mail.restriction_names import is_action
 
 
@@ -117,10 +117,13 @@ def _check_connection_settings(
     action = policy_services.default_action(configuration, server, question)
     remedy = f"Write it as `{ASK} {{ {asked}, timeout=5s, default_action=DUNNO }}`."
     outcome = "so all mail is deferred while the node is down"
-    if server.is_chrooted and asked.startswith("unix:/"):
+    if cause := ip_version_fault(configuration, policy_services.endpoint(asked)):
+        remedy = "Name an address of the other IP version here, on which the node listens."
+    elif server.is_chrooted and asked.startswith("unix:/"):
         cause = f"smtpd runs in a chroot, where it cannot reach {asked}"
         queue_directory = configuration.value("queue_directory")
         remedy = f"Put the socket below {queue_directory}, and name it relative to that directory."
+    if cause:
         if policy_services.passes_unanswered(configuration, server, question):
             yield _warning(question.setting, f"{cause}, so nothing is greylisted.", remedy)
         else:

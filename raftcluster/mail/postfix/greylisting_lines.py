@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Refusal
-from raftcluster.mail.postconf import Configuration, MasterService
+from raftcluster.mail.postconf import Configuration, MasterService, connectable_host
 from raftcluster.mail.postfix import paths, policy_services, port_clashes, relaying
 from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.policy_services import ASK
@@ -40,7 +40,7 @@ from raftcluster.mail.postfix.restrictions import (
 )
 from raftcluster.mail.postfix.syntax import mistakes
 from raftcluster.mail.postfix.table_text import read_entries
-from raftcluster.mail.postfix.use import Endpoint, to_endpoint
+from raftcluster.mail.postfix.use import Endpoint, require_ip_version, to_endpoint
 
 VARIABLE: Final = "raftcluster_greylisting"
 """The main.cf parameter that holds the added restrictions when other SMTP servers share the same list.
@@ -387,9 +387,7 @@ def _smtpd_address(configuration: Configuration, policy: str) -> str:
             # Postfix resolves a relative path from the queue directory, which is also the root of its chroot.
             socket_path = socket_path.relative_to(queue_directory)
         return f"unix:{socket_path}"
-    endpoint = to_endpoint(policy)
-    if endpoint.is_wildcard:
-        # The node listens on every address, and Postfix needs a specific one to connect to.
-        loopback = "::1" if endpoint.host == "::" else "127.0.0.1"
-        endpoint = Endpoint(loopback, endpoint.port)
+    host, port = to_endpoint(policy)
+    endpoint = Endpoint(connectable_host(host, configuration.value("inet_protocols")), port)
+    require_ip_version(configuration, endpoint, "--policy")
     return f"inet:{endpoint}"

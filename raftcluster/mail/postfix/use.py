@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.arguments import host_of, spell_address
+from raftcluster.mail.postconf import Configuration, ip_versions
 from raftcluster.transport import sockets
 
 Marker = Literal["milter", "content-filter", "client"]
@@ -101,6 +102,24 @@ class Endpoint(NamedTuple):
         hosts = {self.host, target.host}
         is_same_host = len(hosts) == 1 or hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"})
         return self.port == target.port and (self.is_wildcard or is_same_host)
+
+
+def ip_version_fault(configuration: Configuration, endpoint: Endpoint) -> str:
+    """Return why Postfix cannot use this address if it has turned off the address's IP version, or else ""."""
+    try:
+        version = ipaddress.ip_address(endpoint.host).version
+    except ValueError:
+        return ""
+    protocols = configuration.value("inet_protocols")
+    return (
+        "" if version in ip_versions(protocols) else f"Postfix cannot use {endpoint} with inet_protocols = {protocols}"
+    )
+
+
+def require_ip_version(configuration: Configuration, endpoint: Endpoint, option: str) -> None:
+    """Raise `Refusal` if Postfix has turned off the IP version of the address that the node's `option` gives."""
+    if fault := ip_version_fault(configuration, endpoint):
+        raise Refusal(fault, subject="inet_protocols", remedy=f"give {option} an address of the other IP version")
 
 
 def to_endpoint(address: str) -> Endpoint:

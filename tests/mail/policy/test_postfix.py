@@ -55,6 +55,22 @@ def test_inet_address_is_passed_to_postfix_unchanged(queue: Path) -> None:
     assert to_smtpd_address("inet:127.0.0.1:10023") == "inet:127.0.0.1:10023"
 
 
+@pytest.mark.parametrize(
+    ("host", "protocols", "printed"),
+    [
+        ("[::]", "ipv4", "127.0.0.1"),
+        ("[::]", "all", "127.0.0.1"),
+        ("[::]", "ipv6", "[::1]"),
+        ("0.0.0.0", "all", "127.0.0.1"),
+    ],
+)
+def test_all_addresses_become_a_loopback_address_that_postfix_can_use(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, protocols: str, printed: str
+) -> None:
+    postconf(tmp_path, monkeypatch, f"echo {protocols}")
+    assert to_smtpd_address(f"inet:{host}:10023") == f"inet:{printed}:10023"
+
+
 @pytest.mark.parametrize("script", ["echo /wrong; exit 1", "exit 0"])
 def test_default_queue_directory_is_used_when_postconf_reports_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str
