@@ -44,8 +44,8 @@ Empty fields are left out.
 
 A program that embeds a node can write entries with further actions and categories.
 
-A held message has an entry for each recipient. Its `client`, `client_name` and `helo` come from the topmost `Received:`
-header.
+A held message has an entry for each recipient. Its `client`, `client_name` and `helo` come from the `Received:` header
+that Postfix has added, or its `client` from the program that called `hold`.
 
 ## Reasons
 

@@ -55,7 +55,8 @@ class Gateway:
         held = Envelope("" if envelope.mail_from == "<>" else envelope.mail_from)
         for address in envelope.rcpt_tos:
             held.rcpt(address)
-        return f"250 2.0.0 Held as {await self._node.quarantine.ahold(held, envelope.content, reason='suspicious')}"
+        held_as = await self._node.quarantine.ahold(held, envelope.content, reason="suspicious", client=session.peer[0])
+        return f"250 2.0.0 Held as {held_as}"
 
     async def handle_exception(self, error: Exception) -> str:
         """Have the sender try again, as while the node restarts. aiosmtpd would answer 500, and mail would bounce."""

@@ -63,7 +63,9 @@ MODULES = (
 )
 LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATED", "_TYPES"}
 """Collections that grow with the names."""
-ON_STREAMS = {"stream kind quarantine-copy": "It does not announce the kind, and so is polled on the kind `quarantine`."}
+ON_STREAMS = {
+    "stream kind quarantine-copy": "It does not announce the kind, and so is polled on the kind `quarantine`."
+}
 """Additions to streams that need no feature -> what a released node does with each."""
 RENAMED = {"membership.state.audit_trail.MAX_ENTRIES": "HISTORY_REVISIONS"}
 """A constant as a release has recorded it -> its present name, without module and leading underscore."""

@@ -31,6 +31,8 @@ QUARANTINE_REPLY_SECONDS: Final = 600.0
 """Timeout for the reply to the final dot (RFC 5321, 4.5.3.2.6). It is long because giving up causes duplicates."""
 
 
+_UNPRINTABLE: Final = re.compile(r"\+(?:[0189A-F].|7F)")
+"""Matches the xtext of a character outside of printable ASCII."""
 BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
 _BLOCK: Final = 256 * 1024
 
@@ -188,7 +190,8 @@ def _parameters(
     rcpt: list[str] = []
     if smtp.has_extn("dsn"):
         mail += [f"RET={envelope.ret}"] if envelope.ret else []
-        mail += [f"ENVID={envelope.envid}"] if envelope.envid else []
+        # RFC 3461 (4.4) allows only printable characters, and Postfix would refuse the mail because of any other.
+        mail += [f"ENVID={envelope.envid}"] if envelope.envid and not _UNPRINTABLE.search(envelope.envid) else []
         rcpt += [f"NOTIFY={recipient.notify}"] if recipient.notify else []
         if recipient.orcpt and (declared.smtputf8 or recipient.orcpt.isascii()):
             rcpt.append(f"ORCPT={recipient.orcpt.encode().decode('latin-1')}")

@@ -33,6 +33,7 @@ _PATH: Final = re.compile(rb'(?:"(?:[ !#-\[\]-~\x80-\xff]|\\[ -~\x80-\xff])*"|[!
 """A valid address: no control characters; spaces, angle brackets and backslashes only in a quoted string."""
 _XTEXT: Final = re.compile(r"(?:[!-*,-<>-~]|\+[0-9A-F]{2})+", re.ASCII)
 _UTF8_TEXT: Final = re.compile(r"(?:[!-*,-<>-~\u00a1-\U0010ffff]|\+[0-9A-F]{2})+")
+_ESCAPE: Final = re.compile(r"\+[0-9A-Fa-f]{2}")
 _TYPE: Final = re.compile(r"[A-Za-z0-9-]+", re.ASCII)
 _NOTIFY: Final = frozenset({"SUCCESS", "FAILURE", "DELAY"})
 
@@ -70,9 +71,7 @@ class Envelope:
         if ret.upper() not in ("", "FULL", "HDRS"):
             raise Rejected(f"{ret!a:.80} is no value of RET", subject="ret", remedy="FULL or HDRS")
         self.ret = ret.upper()
-        if envid and (len(envid) > QUARANTINE_ENVID or not _XTEXT.fullmatch(envid)):
-            raise Rejected(f"{envid!a:.80} is no value of ENVID", subject="envid", remedy="xtext, RFC 3461")
-        self.envid = envid
+        self.envid = _envid(_to_xtext(envid))
         self.smtputf8 = bool(smtputf8)
         self._recipients: list[Recipient] = []
 
@@ -95,6 +94,10 @@ class Envelope:
         Raises:
             Rejected: A value is not valid in RCPT, or there are already 1,000 recipients. The envelope is unchanged.
         """
+        kind, semicolon, text = orcpt.partition(";")
+        return self._add(address, kind + semicolon + _to_xtext(text), notify)
+
+    def _add(self, address: str | bytes, orcpt: str, notify: str) -> int:
         if len(self._recipients) >= limits.QUARANTINE_RECIPIENTS:
             raise Rejected(
                 f"{limits.QUARANTINE_RECIPIENTS} recipients are all that one message may have", subject="rcpt"
@@ -117,11 +120,12 @@ class Envelope:
         """Build an envelope from the result of `values`. Raises `Rejected` if it is malformed."""
         match values:
             case [bytes(sender), str(ret), str(envid), bool(smtputf8), list(recipients)]:
-                made = cls(sender, ret=ret, envid=envid, smtputf8=smtputf8)
+                made = cls(sender, ret=ret, smtputf8=smtputf8)
+                made.envid = _envid(envid)
                 for each in recipients:
                     match each:
                         case [bytes(address), str(orcpt), str(notify)]:
-                            made.rcpt(address, orcpt=orcpt, notify=notify)
+                            made._add(address, orcpt, notify)
                         case _:
                             raise Rejected("malformed recipient of an envelope", subject="envelope")
                 if made.values() == values:
@@ -147,6 +151,17 @@ def _path(what: str, address: str | bytes, *, empty: bool = False) -> bytes:
             remedy="give what stood between the angle brackets, without them",
         )
     return verbatim
+
+
+def _to_xtext(text: str) -> str:
+    """Return the standard spelling of a parameter. Postfix also accepts `=` and lowercase hex, so clients send them."""
+    return _ESCAPE.sub(lambda found: found[0].upper(), text).replace("=", "+3D")
+
+
+def _envid(envid: str) -> str:
+    if envid and (len(envid) > QUARANTINE_ENVID or not _XTEXT.fullmatch(envid)):
+        raise Rejected(f"{envid!a:.80} is no value of ENVID", subject="envid", remedy="xtext, RFC 3461")
+    return envid
 
 
 def _orcpt(orcpt: str) -> str:

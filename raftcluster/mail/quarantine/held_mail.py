@@ -135,13 +135,15 @@ class HeldMail:
         message: bytes | bytearray,
         *,
         reason: str = "",
-        source: str = "lmtp",
+        client: str | None = None,
         deadline: float = limits.QUARANTINE_HOLD_SECONDS,
     ) -> str:
         """Hold a message and return its id. Idempotent: the same message is held only once.
 
-        `source` names the caller in the mail log. Raises the errors of `MessageStore.put`, `Quarantine.capture` and
-        `SecondCopy.make`.
+        `client` is what a program says about the SMTP client. It is None for LMTP, where the topmost `Received` field
+        names the client, because Postfix has written it. In any other message, the sender may have.
+
+        Raises the errors of `MessageStore.put`, `Quarantine.capture` and `SecondCopy.make`.
         """
         end = time.monotonic() + deadline
         digest = hashlib.sha256(message).digest()
@@ -160,7 +162,7 @@ class HeldMail:
                 capture(envelope, digest, len(message), ident, recorded, lifetime, ident, _step_seconds(end))
         self.second_copy.make(NewMessage(ident, digest, message, is_retry), end)
         self.unacknowledged.acknowledge(ident)
-        self._report(ident, envelope, first, source)
+        self._report(ident, envelope, first, client)
         return ident
 
     def probe(self) -> None:
@@ -252,9 +254,12 @@ class HeldMail:
                     self.unacknowledged.put(ident, message)
             yield ident
 
-    def _report(self, ident: str, envelope: Envelope, headers: dict[str, str], source: str) -> None:
-        received = _CLIENT.match(headers.get("received", ""))
-        helo, name, client = received.groups() if received else ("", "", "")
+    def _report(self, ident: str, envelope: Envelope, headers: dict[str, str], client: str | None) -> None:
+        source, helo, name = "product", "", ""
+        if client is None:
+            source = "lmtp"
+            received = _CLIENT.match(headers.get("received", ""))
+            helo, name, client = received.groups() if received else ("", "", "")
         for recipient in envelope.recipients:
             self._maillog.write(
                 "quarantine",

@@ -17,7 +17,7 @@ _CRLF: Final = b"\r\n"
 _MALWARE_FIELD: Final = b"X-Virus-Status: Infected\r\n"
 
 
-def check_arguments(envelope: object, message: object, reason: str) -> None:
+def check_arguments(envelope: object, message: object, reason: str, client: object) -> None:
     """Raise `Rejected` unless the message can be held. This comes first, so that no file is written in vain."""
     if not isinstance(envelope, Envelope):
         raise invalid("envelope", envelope, "give a raftcluster.Envelope")
@@ -26,6 +26,8 @@ def check_arguments(envelope: object, message: object, reason: str) -> None:
         # The error does not quote the message, which is confidential.
         raise Rejected(f"a message is bytes, not {type(message).__name__}", subject="message", remedy="give its bytes")
     check_message_size(len(message))
+    if not isinstance(client, str):
+        raise invalid("client", client, "give the IP address as a string")
     check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
 
 

@@ -66,6 +66,7 @@ def _held(
     size: int = 0,
     reason: str = "",
     malware: bool = False,
+    client: str = "",
     deadline: float = QUARANTINE_HOLD_SECONDS,
 ) -> str | None:
     """Hold `message`, or the `size` bytes of `upload`, and return its id. Return None if the upload is gone."""
@@ -75,7 +76,9 @@ def _held(
         if whole is None:
             return None
         left = max(end - time.monotonic(), 0.001)
-        return extension.quarantine.hold(Envelope.of(envelope), whole, reason=reason, malware=malware, deadline=left)
+        return extension.quarantine.hold(
+            Envelope.of(envelope), whole, reason=reason, malware=malware, client=client, deadline=left
+        )
 
 
 def _exported(extension: _Owner, *, id: str, author: str = "", deadline: float = CALL_SECONDS) -> Iterator[bytes]:

@@ -17,27 +17,45 @@ from raftcluster.mail.quarantine.messages import check_arguments, to_reason
 
 PART_BYTES: Final = 256 * KIB
 """Size of a part. A message up to this size is sent in the call itself."""
+_CLIENT_MINOR: Final = 10
+"""The lowest revision of the protocol at which a node accepts the argument `client`."""
 
 
 def send_to_hold(
-    client: NodeClient, envelope: Envelope, message: bytes | bytearray, reason: str, malware: bool, deadline: float
+    node: NodeClient,
+    envelope: Envelope,
+    message: bytes | bytearray,
+    reason: str,
+    malware: bool,
+    client: str,
+    deadline: float,
 ) -> str:
     """Have the node hold a message, and return its id. See `Quarantine.hold`."""
     reason = to_reason(reason)
-    check_arguments(envelope, message, reason)
+    check_arguments(envelope, message, reason, client)
     check_deadline(deadline)
     about: dict[str, Value] = {"envelope": envelope.values(), "reason": reason, "malware": bool(malware)}
+    if client and _node_minor(node, deadline) >= _CLIENT_MINOR:  # A remark for the log must not fail the hold.
+        about["client"] = client
     if len(message) <= PART_BYTES:
-        return str(client.call("quarantine.hold", message=bytes(message), deadline=deadline, **about))
+        return str(node.call("quarantine.hold", message=bytes(message), deadline=deadline, **about))
     end = time.monotonic() + deadline
     name = os.urandom(16)
     offset = 0
     while (left := end - time.monotonic()) > 0:
         if offset < len(message):
             part = bytes(message[offset : offset + PART_BYTES])
-            offset = Preparation(client, left).read("quarantine.upload", name=name, offset=offset, part=part)
-        elif ident := client.call("quarantine.hold", upload=name, size=len(message), deadline=left, **about):
+            offset = Preparation(node, left).read("quarantine.upload", name=name, offset=offset, part=part)
+        elif ident := node.call("quarantine.hold", upload=name, size=len(message), deadline=left, **about):
             return str(ident)
         else:  # The node has restarted. If it had held the message before, it will return the same id.
             offset = 0
     raise Unavailable("timed out sending the message to the node", subject="deadline", remedy="try again")
+
+
+def _node_minor(node: NodeClient, seconds: float) -> int:
+    connection = node.connection()
+    try:
+        return int(connection.wait_about(node.patience(seconds))["minor"])
+    finally:
+        node.release(connection)

@@ -77,7 +77,6 @@ def test_invalid_addresses_are_rejected_and_leave_no_trace(address: Any) -> None
         ({"orcpt": "rfc822;bücher@example.org"}, False),
         ({"orcpt": "rfc822;a b"}, False),
         ({"orcpt": "rfc822;a+4"}, False),
-        ({"orcpt": "rfc822;a=b"}, False),
         ({"orcpt": "rfc822"}, False),
         ({"orcpt": ";x"}, False),
         ({"orcpt": "rfc822;a\r\nRSET"}, False),
@@ -103,7 +102,7 @@ def test_rcpt_parameters_are_validated(parameters: dict[str, str], good: bool) -
         assert envelope.recipients == ()
 
 
-@pytest.mark.parametrize("parameters", [{"ret": "ALL"}, {"envid": "a b"}, {"envid": "x" * 101}, {"envid": "a=b"}])
+@pytest.mark.parametrize("parameters", [{"ret": "ALL"}, {"envid": "a b"}, {"envid": "x" * 101}])
 def test_invalid_mail_parameters_are_rejected(parameters: dict[str, str]) -> None:
     with pytest.raises(Rejected):
         Envelope("a@example.net", **parameters)  # type: ignore[arg-type]
@@ -136,3 +135,12 @@ def test_envelope_validation_prevents_smtp_injection(address: bytes) -> None:
 def test_any_accepted_envelope_round_trips(values: Any) -> None:
     with suppress(Rejected):
         assert Envelope.of(values).values() == values
+
+
+def test_spellings_that_postfix_accepts_become_standard_xtext() -> None:
+    envelope = Envelope("a@example.net", envid="id=1+2b")
+    envelope.rcpt("b@example.org", orcpt="rfc822;srs0=a+2bb@example.org")
+    assert (envelope.envid, envelope.recipients[0].orcpt) == ("id+3D1+2B", "rfc822;srs0+3Da+2Bb@example.org")
+    assert Envelope.of(envelope.values()).values() == envelope.values()
+    with pytest.raises(Rejected, match="no value of ENVID"):  # Every release must judge a record alike.
+        Envelope.of([b"", "", "id=1", False, []])

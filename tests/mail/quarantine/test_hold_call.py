@@ -14,6 +14,7 @@ from raftcluster import Envelope, Worker
 from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.mail.quarantine import incoming, limits, sending, uploads
 from raftcluster.mail.quarantine.delivery import BARE
+from raftcluster.mail.quarantine.held_mail import HELO
 from raftcluster.mail.quarantine.messages import to_stored
 from raftcluster.testing import Cluster
 from tests.mail.quarantine.single_host import MESSAGE
@@ -168,3 +169,21 @@ def test_abandoned_uploads_give_up_their_room(host, worker, monkeypatch):
     assert host.listed() == []
     ident = worker.quarantine.hold(envelope(), LARGE)
     assert host.listed() == [ident]
+
+
+def test_client_in_the_mail_log_is_the_caller_s_and_never_from_the_header(host, worker):
+    forged = f"Received: from {HELO} (localhost [127.0.0.1])\r\n".encode() + MESSAGE
+    host.node.quarantine.hold(envelope(), forged)
+    worker.quarantine.hold(envelope(), forged + b"2", client="192.0.2.99")
+    host.node.maillog.flush()
+    logged = {(each.client, each.client_name, each.helo) for each in host.node.maillog.read() if each.action == "Held"}
+    assert logged == {("", "", ""), ("192.0.2.99", "", "")}
+    assert host.keeper.alarms() == {}
+
+
+@pytest.mark.parametrize(("envid", "is_sent"), [("a+2B0A", True), ("a+0Ab", False), ("a+FF", False)])
+def test_release_omits_an_envelope_id_that_postfix_would_refuse(host, envid, is_sent):
+    held = Envelope("a@example.net", envid=envid)
+    held.rcpt("ann@example.org")
+    host.node.quarantine.release(host.node.quarantine.hold(held, MESSAGE), 1)
+    assert (b"ENVID=" in b" ".join(host.server.taken[0].commands)) == is_sent

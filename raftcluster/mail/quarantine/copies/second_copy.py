@@ -8,7 +8,7 @@ copy.
 The nearest member is tried first. If it fails or is silent for a moment, the next one gets the message too. Silence is
 measured per member rather than per message, so a member that hangs delays only the holds that first notice it.
 
-A member of 2.0 does not serve that stream. It fetches each new message by itself, so it is polled until it has the file.
+A member of 2.0 does not serve that stream. It fetches new messages by itself, so it is polled until it has the file.
 """
 
 from __future__ import annotations
