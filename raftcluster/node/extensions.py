@@ -62,6 +62,7 @@ class Extensions:
         self.cluster_alarms = frozenset(code for each in extensions for code in each.cluster_alarms)
         self.private_machines = frozenset(machine.name for each in extensions for machine in _gated_machines(each))
         """State machines that other processes can reach only through the calls of the owning extension."""
+        self._stream_kinds: frozenset[str] = frozenset()
         self._opened = _reserve(extensions)
 
     def __iter__(self) -> Iterator[Extension]:
@@ -111,7 +112,12 @@ class Extensions:
                     text = f"the extension {extension.name} serves the stream kind {kind}, which already exists"
                     raise Rejected(text, subject=kind, remedy=f"prefix the kind with {extension.name}")
                 services[kind] = service
+        self._stream_kinds = frozenset(services)
         return services
+
+    def serves(self, kind: str) -> bool:
+        """Return True if `streams` has returned a service of this kind."""
+        return kind in self._stream_kinds
 
     # ---- Reporting hooks
 

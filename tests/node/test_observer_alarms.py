@@ -114,3 +114,10 @@ def test_isolated_observer_does_not_suggest_recovery(simulation: ObserverAlarmSi
     simulation.run(14)
     assert simulation.shown("mx1") == ["warning observers-down"]
     assert "recover" not in simulation.trackers["app1"].shown["no-quorum", ""].remedy
+
+
+@pytest.mark.slow
+def test_observer_with_held_mail_needs_its_links_to_other_observers(simulation: ObserverAlarmSimulation) -> None:
+    simulation.faults = {"app1": {"holds_mail": True}}
+    simulation.cut = {frozenset({"app1", "app2"})}
+    assert simulation.run(25) == ["+observers-link-down"]

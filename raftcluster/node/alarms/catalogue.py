@@ -269,7 +269,8 @@ _NETWORK: Final = (
         meaning="""
             Two members are running, but for 14 s they have had one of these faults:
 
-            * They have no link, although a third member reaches both.
+            * They have no link, although a third member reaches both. Two observers count only if one of them runs
+              the quarantine.
             * They have a link, but one of them cannot open an additional connection, as for held mail, a snapshot or a
               status. The text names the address and the port that it dials, the addresses from which it does so, and
               the error. Connections to an arbiter or an observer count only if it runs the quarantine, because it may
