@@ -18,8 +18,10 @@ from raftcluster.cli.common import (
     control,
     data_directory,
     if_needed_option,
+    note_if_stale,
     note_older_changes,
     progress,
+    reads_local_copy,
     reason_option,
     until_interrupted,
     working,
@@ -99,6 +101,7 @@ def config() -> None:
 @click.option(
     "--raw", is_flag=True, help="Do not add a newline, so that `set --text --file` would store the same text."
 )
+@reads_local_copy
 def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
     """Print the value of KEY.
 
@@ -111,6 +114,7 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
     else:
         found = plain(control().config.entry(key) if cluster else control().config.effective(key, node))
     if found is None:
+        note_if_stale()
         raise RaftclusterError(f"{key} is not set", subject=key)
     value = _display_value(found["value"], key)
     text = value if isinstance(value, str) else output.one_line(value)
@@ -236,6 +240,7 @@ def delete(key: str, node: str | None, is_local: bool, reason: str) -> None:
 
 @config.command()
 @click.argument("key")
+@reads_local_copy
 def history(key: str) -> None:
     """Show all stored versions of KEY."""
     show = output.records("revision", "time", "value", "author", "reason")
@@ -249,6 +254,7 @@ def history(key: str) -> None:
 @prefix_argument
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Number of changes.")
 @click.option("--before", type=int, help="Only changes at revisions below this one.")
+@reads_local_copy
 def log(prefix: str, limit: int, before: int | None) -> None:
     """Show recent changes to keys that start with PREFIX."""
     count = 0
@@ -274,6 +280,7 @@ def log(prefix: str, limit: int, before: int | None) -> None:
 @config.command()
 @click.argument("moment", type=Moment())
 @prefix_argument
+@reads_local_copy
 def at(moment: float, prefix: str) -> None:
     """Show the configuration as it was at MOMENT.
 
@@ -291,6 +298,7 @@ def at(moment: float, prefix: str) -> None:
 @click.argument("first", type=Moment())
 @click.argument("second", type=Moment(), required=False)
 @prefix_option
+@reads_local_copy
 def diff(first: float, second: float | None, prefix: str) -> None:
     """Show the values that differ between two points in time.
 
@@ -389,6 +397,7 @@ def unregister(prefix: str) -> None:
 
 @config.command()
 @prefix_argument
+@reads_local_copy
 def keys(prefix: str) -> None:
     """List the keys that start with PREFIX. Keys under local/ exist only on this node."""
     pages = internals(control().config).pages.keys(prefix)

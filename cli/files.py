@@ -20,6 +20,7 @@ from raftcluster.cli.common import (
     note_older_changes,
     options,
     progress,
+    reads_local_copy,
     reason_option,
 )
 from raftcluster.cli.config import Moment, to_revision
@@ -117,6 +118,7 @@ def edit(name: str, **how: Any) -> None:
 
 
 @files.command("list")
+@reads_local_copy
 def list_() -> None:
     """List the shared tables and the state of each host's folder."""
 
@@ -177,6 +179,7 @@ def remove(name: str, **how: Any) -> None:
 @files.command()
 @click.argument("name", default="")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Number of changes.")
+@reads_local_copy
 def log(name: str, limit: int) -> None:
     """Show who changed the shared tables, when and why.
 

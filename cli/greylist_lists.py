@@ -21,6 +21,7 @@ from raftcluster.cli.common import (
     options,
     pages,
     progress,
+    reads_local_copy,
     reason_option,
     until_interrupted,
     working,
@@ -271,6 +272,7 @@ def _file_signature(path: Path) -> object:
 
 
 @lists.command()
+@reads_local_copy
 def files() -> None:
     """List the imported files."""
     found = control().greylist.lists.files()
@@ -287,6 +289,7 @@ def drop(name: str, reason: str) -> None:
 
 
 @lists.command()
+@reads_local_copy
 def show() -> None:
     """List the entries with comment, author and expiry.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, control
+from raftcluster.cli.common import Commands, control, reads_local_copy
 from raftcluster.internal.records import plain
 
 
@@ -15,6 +15,7 @@ def lease() -> None:
 
 
 @lease.command("list")
+@reads_local_copy
 def list_() -> None:
     """List the leases with their holders and fencing tokens."""
     columns = ("name", "node", "token", "since", "expires", "released")

@@ -21,6 +21,7 @@ from raftcluster.cli.common import (
     invitation_options,
     json_option,
     progress,
+    reads_local_copy,
     reason_option,
 )
 from raftcluster.errors import NotRunning, RaftclusterError, Rejected
@@ -95,6 +96,7 @@ def members(ctx: click.Context, removed: bool) -> None:
 
 @members.command("list")
 @removed_option
+@reads_local_copy
 def list_members(removed: bool) -> None:
     """List the cluster's members."""
     parent = click.get_current_context().parent
@@ -318,6 +320,7 @@ def move(name: str, address: tuple[str, int], reason: str) -> None:
 @click.group(cls=Commands, invoke_without_command=True)
 @json_option
 @click.pass_context
+@reads_local_copy
 def tokens(ctx: click.Context) -> None:
     """List or revoke invitations. Without a subcommand, list them."""
     if ctx.invoked_subcommand is None:

@@ -7,7 +7,15 @@ from typing import Any, cast
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, author, control, json_or_text, until_interrupted
+from raftcluster.cli.common import (
+    Commands,
+    Duration,
+    author,
+    control,
+    json_or_text,
+    reads_local_copy,
+    until_interrupted,
+)
 from raftcluster.internal.records import plain
 
 
@@ -18,6 +26,7 @@ def notifications() -> None:
 
 @notifications.command("list")
 @click.option("--all", "everything", is_flag=True, help="Include acknowledged notifications.")
+@reads_local_copy
 def list_(everything: bool) -> None:
     """List unacknowledged notifications, oldest first."""
     columns = ("position", "severity", "text", "node", "repeats")

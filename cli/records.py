@@ -18,6 +18,7 @@ from raftcluster.cli.common import (
     data_directory,
     note_older_changes,
     progress,
+    reads_local_copy,
     terminal_progress,
     until_interrupted,
 )
@@ -51,6 +52,7 @@ def events(names: tuple[str, ...]) -> None:
 
 @click.command(cls=Command)
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Number of changes.")
+@reads_local_copy
 def audit(limit: int) -> None:
     """Show the latest changes, with author and reason.
 
