@@ -6,9 +6,10 @@ from contextlib import closing
 
 import pytest
 
-from raftcluster import ControlServer, Mail, Worker
+from raftcluster import Mail, Worker
 from raftcluster.calls import conversation, protocol
 from raftcluster.mail.greylist import remote
+from raftcluster.server.control_server import ControlServer
 from raftcluster.status import has_leader
 from raftcluster.testing import Cluster
 from tests.support.commands import run

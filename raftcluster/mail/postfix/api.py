@@ -121,9 +121,9 @@ def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
     if use.quarantine is not None:
         node = to_endpoint(use.quarantine)
         for option, endpoint in (("--quarantine", node), ("--release", to_endpoint(use.release))):
-            if fault := ip_version_fault(configuration, endpoint):
+            if problem := ip_version_fault(configuration, endpoint):
                 remedy = f"Give {option} an address of the other IP version."
-                findings.append(Finding("error", "quarantine", "inet_protocols", f"{fault}.", remedy))
+                findings.append(Finding("error", "quarantine", "inet_protocols", f"{problem}.", remedy))
         findings += quarantine_check.check(configuration, node, to_endpoint(use.release), use.marked_by)
     elif use.has_no_quarantine:
         findings += quarantine_check.check_without_quarantine(configuration)

@@ -11,7 +11,7 @@ from contextlib import closing
 
 import pytest
 
-from raftcluster import ControlServer
+from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.commands import run
 
