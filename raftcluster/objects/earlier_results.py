@@ -18,7 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from types import NoneType
+from typing import Any, Final, TypeVar, Union, get_args, get_origin
 
 from raftcluster.codec import Value
 from raftcluster.objects.caller_types import can_contain
@@ -63,6 +64,10 @@ def _ready_made_reader(method: Signature, tables: Sequence[TableType], version: 
     items = next((table for table in tables if table.label != table.name), None)
     if items is None:  # A subclass has declared the table again.
         return None
+    result = scope.resolve(annotation, opens_names=False).type
+    is_optional_value = get_origin(result) is Union and any(isinstance(each, TypeVar) for each in get_args(result))
+    if is_optional_value and NoneType in items.reader_of(last).scalars:
+        return None  # None may be a value to convert, or mean that there is none.
     values = {each: (_converting(items, last), scope) for each in scope.variables if each.__name__ == "V"}
     return encoding_of(annotation, replace(scope, variables={**scope.variables, **values}))
 

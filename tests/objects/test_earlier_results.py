@@ -84,6 +84,16 @@ class Sizes(Dict[str, int], name="sizes"): ...
 class Sizes2(Dict[str, int], name="sizes", version=2, upgrade={1: to_bytes}): ...
 
 
+def to_note(old: str | None) -> str | None:
+    return old or "none"
+
+
+class Notes(Dict[str, str | None], name="notes"): ...
+
+
+class Notes2(Dict[str, str | None], name="notes", version=2, upgrade={1: to_note}): ...
+
+
 class Jobs(Queue[int], name="jobs"): ...
 
 
@@ -92,7 +102,7 @@ class Jobs2(Queue[int], name="jobs", version=2, upgrade={1: to_bytes}): ...
 
 def upgrade(cluster, number):
     cluster.stop(number)
-    pairs = [(Prices, Prices2), (Sizes, Sizes2), (Jobs, Jobs2)]
+    pairs = [(Prices, Prices2), (Sizes, Sizes2), (Notes, Notes2), (Jobs, Jobs2)]
     cluster.start(number, *(Migration(old=old(), new=new()) for old, new in pairs))
 
 
@@ -105,7 +115,7 @@ def submitted(method, *arguments):
 @pytest.fixture(scope="module")
 def deploying():
     """A cluster in which only node 0 has the next versions."""
-    with Cluster(2, Prices, Sizes, Jobs, mail=False, replay=False) as cluster:
+    with Cluster(2, Prices, Sizes, Notes, Jobs, mail=False, replay=False) as cluster:
         upgrade(cluster, 0)
         yield cluster
 
@@ -148,6 +158,13 @@ def test_number_that_may_or_may_not_be_a_row_is_not_converted(deploying):
         Prices2(deploying[0]).count()
 
 
+def test_none_that_may_be_a_value_does_not_escape_its_conversion(deploying):
+    notes = Notes2(deploying[0])
+    for call in (lambda: notes.set("key", None), lambda: notes.pop("key")):
+        with pytest.raises(TryAgain, match="convert twice"):
+            call()
+
+
 def test_caller_learns_that_its_command_was_applied_if_the_upgrade_fails(deploying):
     with pytest.raises(OutcomeUnknown, match=r"another version of prices\.add has run"):
         Prices2(deploying[0]).add("debt", -1)
@@ -155,7 +172,7 @@ def test_caller_learns_that_its_command_was_applied_if_the_upgrade_fails(deployi
 
 
 def test_call_that_the_switch_overtakes_is_not_converted_but_an_earlier_attempt_is():
-    with Cluster(3, Prices, Sizes, Jobs, mail=False, replay=False) as cluster:
+    with Cluster(3, Prices, Sizes, Notes, Jobs, mail=False, replay=False) as cluster:
         upgrade(cluster, 0)
         upgrade(cluster, 1)
         prices = Prices2(cluster[0])
