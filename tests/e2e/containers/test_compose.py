@@ -23,7 +23,13 @@ pytestmark = pytest.mark.nightly(part="containers")
 
 FOLDER = "examples/containers"
 IMAGE = "localhost/raftcluster"
-BASE = re.findall(r"^ARG BASE=(.+)$", (checkout.ROOT / FOLDER / "Dockerfile").read_text(), re.MULTILINE)[0]
+
+
+def base_of(root):
+    return re.findall(r"^ARG BASE=(.+)$", (root / FOLDER / "Dockerfile").read_text(), re.MULTILINE)[0]
+
+
+BASE = base_of(checkout.ROOT)
 NODES = ["node1", "node2", "node3"]
 POSTFIX_IMAGE = f"""
 FROM {BASE}
@@ -226,6 +232,7 @@ def test_cluster_greylists_and_survives_a_kill_and_a_recreated_node(cluster, mai
 def test_upgrade_from_the_last_release_leaves_no_mail_unchecked(machine, mail_servers, network):
     build = printed("Upgrade the containers", "podman-compose build")
     update_checkout(machine, releases.NEWEST)
+    machine.run(f"podman tag {BASE} {base_of(root_of(machine))}")
     machine.build(build)
     start_cluster(machine)
     assert {version_of(machine, node) for node in NODES} == {releases.NEWEST}

@@ -9,7 +9,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -46,13 +45,6 @@ ansible_python_interpreter=/usr/bin/python3
 ansible_ssh_private_key_file={KEYS}/id
 ansible_ssh_common_args=-oUserKnownHostsFile={KEYS}/known_hosts
 """
-
-
-@pytest.fixture
-def package(tmp_path: Path) -> Path:
-    """The one at $RAFTCLUSTER_PACKAGE, or a new one of this checkout."""
-    words = [sys.executable, str(ROOT / "debian" / "build.py"), str(tmp_path)]
-    return Path(os.environ.get("RAFTCLUSTER_PACKAGE") or subprocess.check_output(words, text=True).strip())
 
 
 def documented() -> tuple[Path, str, str]:

@@ -7,12 +7,13 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.gateways import PROGRAMS
-from tests.support.checkout import ROOT
+from tests.support import checkout
 from tests.support.children import Child
 from tests.support.helpers import free_ports
 from tests.support.served import SECONDS
@@ -20,20 +21,26 @@ from tests.support.web_client import WebClient
 
 pytestmark = pytest.mark.nightly(part="mail-hosts")
 
+PYTHON = ("python=3.14", "libpython", "pip")
+
 
 @pytest.fixture(scope="module")
-def frozen(artefact: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def frozen(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of the frozen programs. The installation from which they were made is gone."""
     folder = tmp_path_factory.mktemp("frozen")
-    installed = folder / "installed"
-    (wheel,) = artefact.rglob("raftcluster-*.whl")
-    options = ["-qq", "--no-index", "--no-deps", "--target", installed]
-    subprocess.run([sys.executable, "-m", "pip", "install", *options, wheel], check=True)
-    shutil.copytree(ROOT / "tests/support", installed / "tests/support")
+    for path in checkout.files():
+        (folder / "source" / path).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(checkout.ROOT / path, folder / "source" / path)
+    shutil.copytree(checkout.ROOT / "tests/support", folder / "helpers/tests/support")
+    variables = {"PYTHONPATH": str(folder / "helpers"), "CFLAGS": "-O0"}
+    run = partial(subprocess.run, cwd=folder, env=os.environ | variables, check=True)
+    # PyInstaller bundles libpython, which conda-forge does not have for 3.15.
+    run(["micromamba", "create", "--yes", "--quiet", "--prefix=./python", "--channel=conda-forge", *PYTHON])
+    python = folder / "python/bin/python"
+    run([python, "-m", "pip", "install", "-qq", "--constraint=source/constraints.txt", "./source[web]", "pyinstaller"])
     for program, layout in (("frozen_node.py", "--onedir"), ("every_way.py", "--onefile")):
-        command = [sys.executable, "-m", "PyInstaller", "--log-level=WARN", layout, PROGRAMS / program]
-        subprocess.run(command, cwd=folder, env={**os.environ, "PYTHONPATH": str(installed)}, check=True)
-    shutil.rmtree(installed)
+        run([python, "-m", "PyInstaller", "--log-level=WARN", layout, PROGRAMS / program])
+    shutil.rmtree(folder / "python")
     return folder / "dist"
 
 
