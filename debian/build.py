@@ -193,8 +193,9 @@ def _architecture() -> str:
 
 def _write(file: Path, content: str | bytes, mode: int = 0o644) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
-    data = content.encode() if isinstance(content, str) else content
-    file.write_bytes(gzip.compress(data, mtime=0) if file.suffix == ".gz" else data)
+    if isinstance(content, str):
+        content = gzip.compress(content.encode(), 9, mtime=0) if file.suffix == ".gz" else content.encode()
+    file.write_bytes(content)
     file.chmod(mode)
 
 

@@ -33,7 +33,6 @@ DELAY_SECONDS = 3
 PER_SECOND = 60.0
 FILES_OF_A_JOINER = 5
 ON_PATH = ("env", f"PATH={PREFIX}/bin:/usr/bin", "raftcluster")
-DEBIAN_PYTHON = "/usr/bin/python3.11\n"
 BROKEN_SERVE = 'assert "serve" not in __import__("sys").argv\n\n\ndef run('
 SSH_CONFIG = f"""
 Host First
@@ -403,9 +402,12 @@ def assert_upgraded(site: SshSite, upgrade: Upgrade) -> None:
     assert (upgrade.wrong, upgrade.answers["passed"] > 0, upgrade.moved >= 3) == ([], True, True), upgrade
     for machine in site.machines:
         eventually(partial(is_member_of_version, machine, VERSION), what=f"{machine.name} is upgraded")
-        interpreter = machine.output_of("readlink", f"/proc/{unit_property(machine, 'MainPID')}/exe")
-        assert interpreter.endswith("/python/bin/python3\n")
+        assert interpreter_of(machine).endswith("/python/bin/python3")
     print(site.machines[0].output_of(*ON_PATH, "verify", timeout=120))
+
+
+def interpreter_of(machine: Machine) -> str:
+    return machine.output_of("readlink", f"/proc/{unit_property(machine, 'MainPID')}/exe").strip()
 
 
 def is_member_of_version(machine: Machine, version: str) -> bool:
@@ -426,7 +428,7 @@ def set_up_released(site: SshSite, released: BuiltRelease) -> None:
     wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=defer", "auto_allow=0"]
     site.machines[0].output_of(*ON_PATH, "greylist", "settings", *wanted)
     for machine in site.machines:
-        assert machine.output_of("readlink", f"/proc/{unit_property(machine, 'MainPID')}/exe") == DEBIAN_PYTHON
+        assert interpreter_of(machine).endswith("/usr/bin/python3.11")
 
 
 @pytest.mark.timeout(1200)
