@@ -110,6 +110,14 @@ def test_package_can_be_installed_upgraded_and_purged(suite: str, package: Path,
             assert install() == ("enabled", "active")
         assert unit_property(machine, "MainPID") != first
 
+        # An earlier release stays as long as a program runs on its Python.
+        run(f"cp -a {HOME}/current/ {HOME}/releases/old; ln -s {HOME}/releases/old/python/bin/python3 /root/python")
+        run("systemd-run --unit=program --service-type=exec /root/python -c 'import signal; signal.pause()'")
+        install()
+        run(f"test -d {HOME}/releases/old/python/lib; systemctl stop program")
+        install()
+        run(f"test ! -e {HOME}/releases/old")
+
         # The administrator's choice stays, also after the first package, of which deb-systemd-helper has no record.
         run("systemctl disable --now raftcluster")
         assert install() == ("disabled", "inactive")
