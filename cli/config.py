@@ -318,9 +318,10 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 @click.option("--prefix", default="", help="Only this key, and the keys in the folder of this name.")
 @reason_option
 def rollback(moment: float, prefix: str, reason: str) -> None:
-    """Restore the configuration as it was at MOMENT, and list the keys that this changes.
+    """Restore the configuration as it was at MOMENT.
 
-    MOMENT is a revision or a local time. The change is atomic. For shared files, use `files rollback`.
+    MOMENT is a revision or a local time. The change is atomic, and its keys are listed. For shared files, use
+    `files rollback`.
     """
     settings = control().config
     revision = settings.rollback(to_revision(moment), prefix, reason=reason, author=author())
