@@ -16,7 +16,7 @@ import pytest
 
 from raftcluster import Worker
 from raftcluster.assembly.client import Client
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import DeliveryFailed, UnknownMessage
@@ -122,7 +122,7 @@ def test_node_that_stores_messages_refuses_every_capture(host, tmp_path):
         for handle in (host.node, worker):
             # The first would send held mail to another address, and the others could never be released.
             for reference in (held, quarantine.new_id(), "spool/1"):
-                with pytest.raises(Rejected, match="only the messages that it stores itself"):
+                with pytest.raises(Refusal, match="only the messages that it stores itself"):
                     handle.quarantine.capture(envelope, reference=reference, **about)
         assert host.listed() == [held]
 
