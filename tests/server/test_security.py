@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 HOUR = 3600
 PUBLIC_FIELDS = {
     *("cluster", "root", "name", "instance", "accepts_changes"),
-    *("product", "products", "version", "schema", "migrating", "migrated", "raftcluster.safe-defaults"),
+    *("product", "products", "version", "schema", "migrating", "migrated", "upcoming", "raftcluster.safe-defaults"),
     *("protocol", "oldest", "kind", "messages", "streams"),
 }
 """The fields of a greeting. Anyone can read them, so the security page must cover each new one."""
