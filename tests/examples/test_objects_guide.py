@@ -310,8 +310,7 @@ def test_field_type_can_be_changed_in_a_rolling_upgrade(load: Load) -> None:
         assert new["a"] == new_value
         assert_not_enabled(lambda: new.set("refused", new_value))
         assert old.pop("a") == old_value
-        assert_not_enabled(lambda: new.pop("b"))
-        assert new.delete("b")
+        assert new.pop("b") == new_value
         old["before"] = old_value
         assert page.Contacts(cluster[2], deadline=SECONDS)["before"] == old_value
 

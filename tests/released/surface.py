@@ -228,7 +228,10 @@ def type_hints(thing: Any) -> dict[str, Any]:
     unwrapped = inspect.unwrap(thing)
     home = vars(sys.modules[unwrapped.__module__])
     classes = _classes(len(sys.modules))
-    return typing.get_type_hints(unwrapped, localns={name: classes[name] for name in classes.keys() - home.keys()})
+    names: dict[str, Any] = {name: classes[name] for name in classes.keys() - home.keys()}
+    owner = home.get(unwrapped.__qualname__.partition(".")[0])  # Python does not look up a method's class.
+    names |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+    return typing.get_type_hints(unwrapped, localns=names)
 
 
 @cache
