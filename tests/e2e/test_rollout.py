@@ -476,5 +476,5 @@ def test_package_upgrades_the_newest_release_under_mail(tmp_path: Path, package:
         # Nothing needs Debian's Python any more.
         first = site.machines[0]
         assert len(first.output_of("ls", "/usr/lib/raftcluster/releases").split()) == 1
-        first.output_of("sh", "-ec", "dpkg --purge python3-venv python3 python3-minimal; systemctl restart raftcluster")
+        first.output_of("sh", "-ec", "apt-get purge --yes python3.11-minimal; systemctl restart raftcluster")
         eventually(partial(is_member_of_version, first, VERSION), what="mx1 has started again")
