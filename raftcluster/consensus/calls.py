@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.consensus.applier import Applier
-from raftcluster.consensus.operations import KIND, VALUE, Result, error_of, rejection
+from raftcluster.consensus.operations import KIND, VALUE, Result, error_of
 from raftcluster.errors import SAME_ID, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.host import ChosenId, Completion, Errors
 from raftcluster.internal.reporting.loggers import get_queued_logger
@@ -207,17 +207,12 @@ class Calls:
 
     def _own_results(self, submission: Submission, results: list[Result]) -> list[Result]:
         """Return `results`, with a rejection for each command whose id was first used for another call."""
-        first_uses = self._applier.first_uses
-        if not any(submission.ids) or (
-            type(self.ident) is not ChosenId
-            and first_uses.is_just_executed(self.ident, submission.machine, submission.commands)
-        ):
+        if type(self.ident) is not ChosenId:
             return results
-        own = []
-        for ident, command, result in zip(submission.ids, submission.commands, results, strict=True):
-            refusal = None if ident is None else first_uses.refusal(ident, submission.machine, command)
-            own.append(result if refusal is None else rejection(refusal))
-        return own
+        return [
+            self._applier.own_result(ident, submission.machine, command, result) if type(ident) is ChosenId else result
+            for ident, command, result in zip(submission.ids, submission.commands, results, strict=True)
+        ]
 
     def _complete(self, submission: Submission, results: list[Result]) -> None:
         if not any(map(_kind_of, results)):  # DONE is 0, so this finds every other kind.
