@@ -15,6 +15,7 @@ REFUSALS: Final = (Rejected, Refusal, TryAgain, NotRunning)
 
 Old logs are replayed, so this list must not change.
 """
+MACHINE_FAILED: Final = "machine-failed"
 NOT_ENABLED: Final = "not-enabled"
 """The code for a call of an object that some members do not support, or that is meant for another version of it."""
 NO_MACHINE: Final = "no-machine"
@@ -34,6 +35,13 @@ PASSING_MEMBERSHIP_CODES: Final = frozenset(
     ]
 )
 """The codes with which the state machine of the members reports a passing state."""
+
+
+def machine_failed(message: str, *, subject: str, remedy: str) -> Refusal:
+    """Return the error for a bug in a command or a read. That is no verdict on the request, so it is no `Rejected`."""
+    error = Refusal(message, subject=subject, remedy=remedy)
+    error.code = MACHINE_FAILED
+    return error
 
 
 def try_again(code: str, message: str, *, subject: str = "", remedy: str = "") -> TryAgain:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from raftcluster import Refusal
 from raftcluster.consensus.calls import WHEEL_SECONDS, Calls, Requests
 from raftcluster.consensus.operations import DONE, FAILED, REJECTED, UNKNOWN
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
@@ -43,7 +44,7 @@ def test_each_caller_gets_the_result_of_its_own_command() -> None:
     assert kinds == [
         (type(None), None),
         (Rejected, "too-bad"),
-        (Rejected, "machine-failed"),
+        (Refusal, "machine-failed"),
         (OutcomeUnknown, "outcome-unknown"),
     ]
 

@@ -17,7 +17,7 @@ import msgpack
 import pytest
 
 import raftcluster
-from raftcluster import Node, Service, Tables, Worker, backup
+from raftcluster import Node, Refusal, Service, Tables, Worker, backup
 from raftcluster.codec import Value, pack, unpack_items
 from raftcluster.consensus.operations import DONE, UNREADABLE, Operation, encode_entry, encode_operation
 from raftcluster.consensus.ports import Timing
@@ -162,7 +162,7 @@ def test_undecodable_command_is_rejected_without_affecting_its_batch(
 @pytest.mark.parametrize("error", ERRORS)
 def test_state_machine_exception_fails_only_its_own_call(tmp_path: Path, error: str) -> None:
     with Node.open(init_directory(tmp_path / "n"), machines=[Faulty()]) as node:
-        with pytest.raises(Rejected, match=f"the state machine failed: {error}"):
+        with pytest.raises(Refusal, match=f"the state machine failed: {error}"):
             node.propose("faulty", error, deadline=SECONDS)
         node.propose("faulty", f"tick {error}", deadline=SECONDS)
         assert seen(node) == {f"tick {error}"}

@@ -93,7 +93,7 @@ def test_retried_proposal_returns_the_same_result(callers: tuple[Node, Worker]) 
 
 def test_state_machine_exception_is_reported_with_a_distinct_error_code(callers: tuple[Node, Worker]) -> None:
     for caller in callers:
-        with pytest.raises(Rejected, match="ZeroDivisionError") as raised:
+        with pytest.raises(Refusal, match="ZeroDivisionError") as raised:
             caller.propose("echo", "defect")
         assert raised.value.code == "machine-failed"
         with pytest.raises(Rejected, match="a key in 't' is str, not bytes"):

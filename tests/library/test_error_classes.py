@@ -67,7 +67,9 @@ def test_library_error_in_a_command_is_stored_as_in_release_1_0(cluster: Cluster
             if not issubclass(kind, StorageRefusal):  # That stops the node.
                 error = error_of(door, name)
                 assert error.code == ("machine-failed" if name in FAILURES.split() else kind.code)
-                assert type(error) is (TryAgain if kind is TryAgain else Rejected)
+                assert type(error) is (
+                    Refusal if name in FAILURES.split() else TryAgain if kind is TryAgain else Rejected
+                )
                 assert error.exit_code == 4
     assert not Door(cluster[0]).knocks
 

@@ -9,7 +9,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from raftcluster import Rejected, once
+from raftcluster import Refusal, Rejected, once
 from raftcluster.consensus.operations import REJECTED
 from raftcluster.objects import Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
@@ -107,7 +107,7 @@ def assert_unchanged(cluster):
 def test_infinitely_recursive_command_fails_on_every_node(cluster):
     request = os.urandom(16)
     for node in cluster:
-        with once(request), pytest.raises(Rejected, match="RecursionError: the calls of endless nest too") as caught:
+        with once(request), pytest.raises(Refusal, match="RecursionError: the calls of endless nest too") as caught:
             Defects(node).endless(0)
         assert caught.value.code == "machine-failed"
     assert_unchanged(cluster)
@@ -140,7 +140,7 @@ def test_failed_command_reports_the_local_exception_message(cluster):
     request = os.urandom(16)
     for node in cluster:
         thread = node.query("defects", lambda tables, time: threading.get_ident(), consistency="local")
-        with once(request), pytest.raises(Rejected, match=f"failed: ValueError: no stock in thread {thread} "):
+        with once(request), pytest.raises(Refusal, match=f"failed: ValueError: no stock in thread {thread} "):
             Defects(node).fail("no stock")
 
 
@@ -159,14 +159,14 @@ def test_concurrent_failing_commands_report_their_own_messages(defects, has_ids)
 
 
 def test_missing_return_value_is_reported_as_a_type_error(defects):
-    with pytest.raises(Rejected, match=r"TypeError: the result of defects.forget_return: None.* where int"):
+    with pytest.raises(Refusal, match=r"TypeError: the result of defects.forget_return: None.* where int"):
         defects.forget_return()
 
 
 def test_exceptions_in_reads_and_commands_produce_readable_messages(defects):
-    with pytest.raises(Rejected, match="the read failed: ValueError: no stock"):
+    with pytest.raises(Refusal, match="the read failed: ValueError: no stock"):
         defects.fail_in_read("no stock")
-    with pytest.raises(Rejected, match=r"ValueError: x{500} \("):
+    with pytest.raises(Refusal, match=r"ValueError: x{500} \("):
         defects.fail("x" * 100_000)
-    with pytest.raises(Rejected, match=r"failed: Unprintable \("):
+    with pytest.raises(Refusal, match=r"failed: Unprintable \("):
         defects.fail_without_text()

@@ -71,7 +71,7 @@ class Rules(Replicated, name="rules"):
 def test_names_and_texts_of_exceptions_do_not_make_tables_differ() -> None:
     with Cluster(2, Rules(), mail=False, replay=False) as cluster:
         rules = Rules(cluster[0])
-        with pytest.raises(Rejected, match=r"Error\d+: wrong"):
+        with pytest.raises(Refusal, match=r"Error\d+: wrong"):
             rules.fail()
         with pytest.raises(Rejected, match="not even: wrong"), raftcluster.once("chosen"):
             rules.add_even(1)
@@ -100,7 +100,7 @@ def test_error_that_may_be_one_hosts_gives_an_unknown_outcome_and_stops_no_node(
             batch.call()
         with pytest.raises(Rejected, match="not the owner"):
             rules.raise_os_error(None)
-        with pytest.raises(Rejected, match="unknown encoding"):
+        with pytest.raises(Refusal, match="unknown encoding"):
             rules.decode("mbcs")
         assert rules.decode("ascii") == "text"
 

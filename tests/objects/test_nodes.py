@@ -14,7 +14,7 @@ from uuid import UUID
 import pytest
 
 import raftcluster
-from raftcluster import Node, Rejected, Worker, once
+from raftcluster import Node, Refusal, Rejected, Worker, once
 from raftcluster.objects import Change, Dict, NoSuchKey, Replicated, Table, command, read
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement
 from raftcluster.objects.row_format import ROWS
@@ -125,7 +125,7 @@ def test_command_that_raises_is_rolled_back(host, item):
     assert (caught.value.subject, caught.value.remedy) == (item, "order more")
     with pytest.raises(NoSuchKey):
         stock(host).count(item)
-    with pytest.raises(Rejected, match="ZeroDivisionError") as caught:
+    with pytest.raises(Refusal, match="ZeroDivisionError") as caught:
         stock(host).mean(item, 0)
     assert caught.value.code == "machine-failed"
 

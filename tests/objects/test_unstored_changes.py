@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from raftcluster import Rejected
+from raftcluster import Refusal, Rejected
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, copies, read
 from tests.objects.hosts import handle
 from tests.objects.nested_values import parts_of, random_kind
@@ -196,7 +196,7 @@ def test_command_may_change_a_value_and_then_refuse_the_call():
 @pytest.mark.slow
 def test_caller_learns_of_the_failure_and_nothing_is_stored(raft_cluster):
     users = Users(raft_cluster(1, Users, mail=False)[0], deadline=30)
-    with pytest.raises(Rejected, match=f"{NOT_STORED} lists without storing it") as caught:
+    with pytest.raises(Refusal, match=f"{NOT_STORED} lists without storing it") as caught:
         users.run("setdefault of a new row")
     assert caught.value.code == "machine-failed"
     assert "ben" not in users.lists

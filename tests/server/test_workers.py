@@ -94,7 +94,7 @@ def test_server_starts_even_if_the_node_is_initially_busy(node: LocalNode, tmp_p
     server = AtBusyNode(node, tmp_path / "busy.sock")
     server.start()
     server.close()
-    assert server._about["text"] == node.greylist.settings().text
+    assert server._about["without"][2] == node.greylist.settings().text
 
 
 def test_worker_is_identified_by_its_unix_user_id(node: LocalNode, tmp_path: Path) -> None:
