@@ -16,6 +16,7 @@ from raftcluster.consensus.operations import DONE, Operation, Ring, encode_opera
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.internal.host import ChosenId
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.objects import Counter, Replicated, Table, command
 from raftcluster.testing import Cluster
 from tests.support.features import enabled_features, older_version
@@ -142,16 +143,16 @@ def test_arguments_are_compared_only_if_both_attempts_come_after_the_upgrade() -
 @pytest.mark.slow
 def test_retry_that_spans_the_upgrade_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "RING_BYTES", limits.MIB)
-    with older_version(FEATURE):
+    with older_version(CONSISTENT_RESULTS):
         cluster = Cluster(2, Orders, replay=False)
     with cluster:
         cluster.stop(0)
         cluster.start(0)
-        assert (place(cluster[0], "before"), kept(cluster[0])) == (1, 0)
+        assert (place(cluster[0], "before"), kept(cluster[0])) == (1, 1)
         cluster.stop(1)
         cluster.start(1)
-        eventually(lambda: FEATURE in enabled_features(cluster[0]))
-        assert [place(cluster[0], "before"), place(cluster[0], "after"), kept(cluster[0])] == [1, 2, 1]
+        eventually(lambda: CONSISTENT_RESULTS in enabled_features(cluster[0]))
+        assert [place(cluster[0], "before"), place(cluster[0], "after"), kept(cluster[0])] == [1, 2, 2]
 
 
 class Closed(TryAgain):

@@ -48,7 +48,7 @@ CODES: dict[type[RaftclusterError], str] = {
         wrong-bundle wrong-certificate quarantine-malware""",
     Unavailable: """aborted catching-up chain-behind change-under-way endorsement-needed generation-under-way
         member-down no-cluster no-machine no-quorum not-enabled only-there renaming too-many-tokens""",
-    Refusal: "without-mail",
+    Refusal: "machine-failed without-mail",
     OutcomeUnknown: "unreadable-result",
 }
 DECIDED_AT_THE_SITE = {

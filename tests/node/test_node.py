@@ -88,7 +88,7 @@ def test_rejected_or_failed_command_is_rolled_back(cluster: Cluster) -> None:
         node.propose("boom", "reject")
     logging.getLogger("raftcluster.engine").setLevel(logging.CRITICAL + 1)  # the failures are wanted
     for command, kind in (("fail", "KeyError"), ("unpackable", "TypeError")):
-        with pytest.raises(Rejected, match=kind):
+        with pytest.raises(Refusal, match=kind):
             node.propose("boom", command)
     logging.getLogger("raftcluster.engine").setLevel(logging.NOTSET)
     for command in ("reject", "fail", "unpackable"):

@@ -98,7 +98,7 @@ def test_error_that_may_be_one_hosts_gives_an_unknown_outcome_and_stops_no_node(
         batch.add("chosen_by_a_sender")
         with pytest.raises(OutcomeUnknown):
             batch.call()
-        with pytest.raises(Rejected, match="not the owner"):
+        with pytest.raises(Refusal, match="not the owner"):
             rules.raise_os_error(None)
         with pytest.raises(Refusal, match="unknown encoding"):
             rules.decode("mbcs")

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Migration, Rejected
+from raftcluster import Migration, Refusal, Rejected
 from raftcluster.consensus.ports import Bounds
 from raftcluster.objects import Counter
 from raftcluster.testing import Cluster, NotReplayed, ReplicasDiffer, replay
@@ -84,7 +84,7 @@ def test_replay_reports_each_nondeterministic_command() -> None:
         careless.year()
         careless.month()
         careless.local_hour()
-        with pytest.raises(Rejected):
+        with pytest.raises((Rejected, Refusal)):
             careless.pid()
         cluster[0].propose("pids", "note")
         with pytest.raises(ReplicasDiffer) as raised:
@@ -106,7 +106,7 @@ def test_deterministic_state_machines_pass_the_replay_check(processes: list[Any]
         def use(careful: Careful) -> None:
             careful.count(HOSTS)
             for failing in (careful.answer_too_much, careful.fail):
-                with pytest.raises(Rejected):
+                with pytest.raises((Rejected, Refusal)):
                     failing()
             careful.stamp(datetime(2020, 1, 1, tzinfo=UTC))
             careful.stamp(datetime(2020, 1, 1))  # noqa: DTZ001

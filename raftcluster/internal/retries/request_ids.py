@@ -241,7 +241,7 @@ def chosen_id(given: bytes | UUID | None, call: object, form: int = API_FORM) ->
         return ChosenId(given.bytes, fingerprint(call, form))
     if type(given) is ChosenId:
         return given
-    if isinstance(given, bytes | bytearray | memoryview) and len(given) == ID_BYTES:
+    if isinstance(cast("object", given), bytes | bytearray | memoryview) and len(given) == ID_BYTES:
         return ChosenId(given, fingerprint(call, form))
     return given
 
