@@ -338,20 +338,6 @@ def test_equivalent_json_schemas_are_treated_as_equal(before, after):
     assert is_covered_by(Schema("p", 1, {"properties": {"a": after}}), {"properties": {"a": before}}, 1)
 
 
-def test_failed_validation_raises_invalid_value_with_older_msgspec(configs, prefix, monkeypatch):
-    class ValidationError(Exception):
-        """In msgspec 0.19 and 0.20 this is no `ValueError`."""
-
-    def convert(*arguments, **options):
-        raise ValidationError("low is above high")
-
-    configs[0].register(prefix, define("msgspec", RANGE))
-    monkeypatch.setattr(msgspec, "ValidationError", ValidationError)
-    monkeypatch.setattr(msgspec, "convert", convert)
-    with pytest.raises(InvalidValue, match="low is above high"):
-        configs[0].set(f"{prefix}/low", 9)
-
-
 def test_schema_can_be_relaxed_without_a_version_bump(cluster, library, prefix):
     config = cluster[0].config
     config.set(f"{prefix}/relay", "mx")

@@ -39,6 +39,13 @@ def test_library_does_not_use_pathlib_existence_checks() -> None:
 
 
 @pytest.mark.slow
+def test_library_names_the_encoding_of_each_text_file() -> None:
+    """Otherwise a node fails under `-X warn_default_encoding -W error`."""
+    implicit = re.compile(r"\.read_text\((\)|errors=)|[(, ]text=True")
+    assert [path for path, text in checkout.sources(*checkout.LIBRARY).items() if implicit.search(text)] == []
+
+
+@pytest.mark.slow
 def test_public_class_names_are_unique() -> None:
     assert duplicate_classes(checkout.sources(*checkout.LIBRARY)) == {}
 

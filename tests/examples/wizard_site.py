@@ -8,6 +8,7 @@ import runpy
 import smtplib
 import sys
 import threading
+import warnings
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -25,7 +26,9 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
 
 SCRIPT = ROOT / "examples/wizard/wizard.py"
-ask = runpy.run_path(str(SCRIPT))["ask"]
+with warnings.catch_warnings():
+    warnings.filterwarnings("ignore", ".*ByteString", DeprecationWarning)  # The example imports aiosmtpd.
+    ask = runpy.run_path(str(SCRIPT))["ask"]
 
 SECONDS = 120.0
 PAUSE_SECONDS = 0.2

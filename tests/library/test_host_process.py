@@ -2,7 +2,7 @@
 
 The long run is:
 
-    INTERRUPTS=20000 python -m tests.long.versions 3.15 tests/library/test_host_process.py -k interrupts --timeout 1200
+    INTERRUPTS=20000 ./run test tests/library/test_host_process.py -k interrupts --timeout 1200
 """
 
 from __future__ import annotations

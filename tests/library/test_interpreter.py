@@ -156,7 +156,7 @@ def test_help_shows_the_signature_and_docstring_of_a_command(cluster):
     limits = Limits(cluster[0])
     for each in limits.take, limits.atake, Limits:
         text = pydoc.render_doc(each, renderer=pydoc.plaintext)
-        assert "take(user: str, count: int = 1)" in text
+        assert "take(user: str, count: int = 1)" in text.replace("'", "")  # This file's annotations are text.
         assert "Count the recipients of a user." in text
     assert inspect.iscoroutinefunction(limits.atake)
     assert asyncio.run(limits.atake("anna", count=3)) == 3

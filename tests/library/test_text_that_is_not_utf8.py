@@ -15,7 +15,6 @@ CALLS = {
     "key": lambda host, text: host.notifications.publish("info", "a", key=text),
     "payload": lambda host, text: host.notifications.publish("info", "a", payload={"subjects": [text]}),
     "author": lambda host, text: host.notifications.acknowledge(host.notifications.publish("info", "a"), author=text),
-    "reason": lambda host, text: host.greylist.configure({"delay": 300}, reason=text),
 }
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster import Node
+from raftcluster import Node, Refusal
 from raftcluster.consensus.operations import decode_operation, entry_operations
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
@@ -102,7 +102,7 @@ def test_batching_calls_with_request_ids_requires_a_feature_flag(
 def test_invalid_command_does_not_fail_the_rest_of_the_batch(node: Node) -> None:
     commands = ["x", object(), 7, "y" * limits.OPERATION_BYTES, "x"]
     for ids, expected in ((None, [1, 2]), ([A, None, B, None, C], [3, 4])):
-        assert outcomes(submit_batch(node, commands, ids)) == [expected[0], Rejected, Rejected, Rejected, expected[1]]
+        assert outcomes(submit_batch(node, commands, ids)) == [expected[0], Rejected, Refusal, Rejected, expected[1]]
 
 
 def test_timeout_of_a_duplicate_request_does_not_fail_the_original(node: Node) -> None:

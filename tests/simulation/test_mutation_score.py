@@ -1,4 +1,4 @@
-"""Something fails without each guard. tests/long/versions runs this with each engine, and CI runs the same command."""
+"""Something fails without each guard. CI runs the same command."""
 
 import subprocess
 import sys

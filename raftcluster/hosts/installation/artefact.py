@@ -134,7 +134,7 @@ def can_run(wheel: Wheel, architecture: str, *, is_musl: bool = False, glibc: in
 
 def seal(folder: Path) -> Artefact:
     """Write SHA256SUMS for the wheels in `folder`, and return the artifact. May raise `Refusal` or `OSError`."""
-    (folder / SUMS).write_text(Artefact(folder, list_wheels(folder)).sums)
+    (folder / SUMS).write_text(Artefact(folder, list_wheels(folder)).sums, encoding="utf-8")
     return read(folder)
 
 

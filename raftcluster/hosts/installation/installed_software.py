@@ -52,16 +52,16 @@ def here() -> Software:
 def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
     """Return how the release in the directory `release` was installed."""
     prefix = release.parent.parent
-    if is_file(package_files) and str(release) in package_files.read_text().splitlines():
+    if is_file(package_files) and str(release) in package_files.read_text(encoding="utf-8").splitlines():
         return Software(package=True)
     before = prefix / "before"
     directory = prefix / "directory"
     if not is_file(before) or not is_file(directory):
         return Software()
-    made = before.read_text().splitlines()
+    made = before.read_text(encoding="utf-8").splitlines()
     if is_file(Path(PACKAGE_UNIT)):  # `uninstall` leaves these to the package.
         made = [each for each in made if each not in ("options", "user")]
-    return Software(prefix, directory.read_text().strip(), made)
+    return Software(prefix, directory.read_text(encoding="utf-8").strip(), made)
 
 
 def prefix_for(directory: str | os.PathLike[str]) -> str:

@@ -94,7 +94,9 @@ def pin(file: Path, name: str, accepted: Iterable[HostKey]) -> None:
     lines = "".join(f"{each.line(name)}\n" for each in accepted)
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with os.fdopen(os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600), "a") as opened:
+        with os.fdopen(
+            os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600), "a", encoding="utf-8"
+        ) as opened:
             opened.write(lines)
             opened.flush()
             os.fsync(opened.fileno())

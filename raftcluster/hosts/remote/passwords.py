@@ -41,7 +41,7 @@ class Askpass:
 
     def __enter__(self) -> Self:
         os.mkfifo(self._pipe, 0o600)
-        self.path.write_text(read_script("askpass.sh", PIPE=shlex.quote(str(self._pipe))))
+        self.path.write_text(read_script("askpass.sh", PIPE=shlex.quote(str(self._pipe))), encoding="utf-8")
         self.path.chmod(0o700)
         self._writer.start()
         return self

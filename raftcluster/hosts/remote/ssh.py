@@ -218,7 +218,10 @@ class Ssh:
         # ssh-keyscan cannot use a proxy, so have ssh record each key in an empty file and offer no credentials.
         lines = ""
         for algorithms in _KEY_ALGORITHMS:
-            with tempfile.NamedTemporaryFile("r", prefix="raftcluster-keys-") as file, suppress(Unavailable):
+            with (
+                tempfile.NamedTemporaryFile("r", encoding="utf-8", prefix="raftcluster-keys-") as file,
+                suppress(Unavailable),
+            ):
                 own = [f"HostKeyAlgorithms={algorithms}", f"UserKnownHostsFile={_quoted(Path(file.name))}"]
                 words = [f"-o{option}" for option in (*_KEY_FETCH_OPTIONS, *own)]
                 run(self._command_line_with(*words), "", SECONDS, self._environment())
