@@ -39,7 +39,7 @@ def save_records(directory: DataDirectory, node_id: str, table: str, rows: Itera
 def read_records(path: Path, table: str) -> Iterator[tuple[bytes, bytes]]:
     """Yield the saved rows of a table in the data directory `path`. Raises `OSError`."""
     for file in sorted(path.glob(f"{FORMER}/*/{table}{_SUFFIX}")):
-        with file.open(errors="replace") as lines:
+        with file.open(encoding="utf-8", errors="replace") as lines:
             for line in lines:
                 try:
                     key, value = map(bytes.fromhex, line.split(" "))

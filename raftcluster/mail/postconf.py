@@ -356,7 +356,9 @@ def look_up(key: str, table: str, directory: Path) -> str | None:
     """
     command = [find("postmap") or "postmap", "-c", str(directory), "-q", key, table]
     try:
-        done = subprocess.run(command, capture_output=True, errors="replace", timeout=POSTCONF_SECONDS, check=False)
+        done = subprocess.run(
+            command, capture_output=True, encoding="utf-8", errors="replace", timeout=POSTCONF_SECONDS, check=False
+        )
     except OSError, subprocess.TimeoutExpired:
         return None
     return done.stdout.strip()
@@ -392,6 +394,7 @@ def run_program(
             cwd=folder,
             stdin=subprocess.DEVNULL,
             capture_output=True,
+            encoding="utf-8",
             errors=errors,
             timeout=seconds,
             check=False,

@@ -21,6 +21,20 @@ def duplicate_classes(sources: dict[str, str]) -> dict[str, list[str]]:
     return {name: found for name, found in paths.items() if len(found) > 1}
 
 
+def uses_default_encoding(node: ast.AST) -> bool:
+    """Return whether `node` is a call that reads or writes text, in a file or a pipe, without naming the encoding."""
+    if not isinstance(node, ast.Call) or "encoding" in (keywords := {each.arg for each in node.keywords}):
+        return False
+    match ast.unparse(node.func).rpartition(".")[2]:
+        case "read_text":
+            return not node.args
+        case "write_text":
+            return len(node.args) < 2
+        case "open" | "fdopen" | "run" | "Popen" | "check_output":
+            return "errors" in keywords or "text=True" in map(ast.unparse, node.keywords)
+    return False
+
+
 def test_unexported_public_classes_have_docstrings() -> None:
     """In a module with `__all__`, Ruff's D101 looks only at the classes that are listed there."""
     trees = [ast.parse(text) for text in checkout.sources(*checkout.LIBRARY).values() if "__all__" in text]
@@ -41,8 +55,9 @@ def test_library_does_not_use_pathlib_existence_checks() -> None:
 @pytest.mark.slow
 def test_library_names_the_encoding_of_each_text_file() -> None:
     """Otherwise a node fails under `-X warn_default_encoding -W error`."""
-    implicit = re.compile(r"\.read_text\((\)|errors=)|[(, ]text=True")
-    assert [path for path, text in checkout.sources(*checkout.LIBRARY).items() if implicit.search(text)] == []
+    sources = checkout.sources(*checkout.LIBRARY)
+    calls = [(path, node) for path, text in sources.items() for node in ast.walk(ast.parse(text))]
+    assert [f"{path}:{node.lineno}" for path, node in calls if uses_default_encoding(node)] == []
 
 
 @pytest.mark.slow
