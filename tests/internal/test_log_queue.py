@@ -271,6 +271,31 @@ def test_faulty_filter_does_not_fail_the_caller(handler, capsys):
     assert "cannot log 'direct'" in capsys.readouterr().err
 
 
+def test_logger_of_the_applications_class_is_constructed_once_and_keeps_its_state(monkeypatch):
+    constructed, handled = [], []
+
+    class TaggingLogger(logging.Logger):
+        def __init__(self, name):
+            super().__init__(name)
+            self.tag = ""
+            constructed.append(name)
+
+        def callHandlers(self, record):  # noqa: N802
+            handled.append(f"{self.tag}: {record.msg}")
+
+    manager = logging.Manager(logging.root)
+    manager.setLoggerClass(TaggingLogger)
+    monkeypatch.setattr(logging.Logger, "manager", manager)
+    logger = get_logger("raftcluster.tagged")
+    monkeypatch.undo()
+    logger.tag = "shop"
+    logger.warning("direct")
+    on_library_thread(logger.warning, "queued")
+    assert process_queue()._wait(SECONDS) is None
+    assert handled == ["shop: direct", "shop: queued"]
+    assert constructed == [logger.name]
+
+
 def test_record_names_its_caller_and_the_stack_names_the_real_files(handler):
     stack, places = [], []
     handler.addFilter(lambda record: places.append(record.pathname) or stack.extend(traceback.extract_stack()))

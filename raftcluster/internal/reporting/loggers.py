@@ -115,8 +115,10 @@ def _delivery(logger: logging.Logger) -> Callable[[logging.LogRecord], None]:
 
     Calling the handlers directly would bypass subclasses of `Logger`, and the error trackers that patch that class.
     """
-    copy = type(logger)(logger.name)
-    copy.disabled = logger.disabled
+    # The constructor of a subclass may open a file or a connection, and `copy.copy` returns the logger itself.
+    copy = object.__new__(type(logger))
+    vars(copy).update(vars(logger))
+    copy.propagate = False
     copy.handlers = _handlers_of(logger)
     copy.filters = [each for each in logger.filters if not isinstance(each, _Router)]
     return partial(logging.Logger.handle, copy)
