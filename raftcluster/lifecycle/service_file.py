@@ -13,7 +13,7 @@ from typing import Final
 from raftcluster.hosts.installation import paths
 from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.launcher import is_installed_for
-from raftcluster.internal.system.variables import without_comment
+from raftcluster.internal.system.variables import plain_value, without_comment
 
 _ASSIGNMENT: Final = re.compile(
     r"""
@@ -37,10 +37,11 @@ def service_setting(directory: Path, name: str) -> str:
         variables = _variables(os.fsdecode(Path(paths.OPTIONS).read_bytes()))
     except OSError:
         return ""
-    value = variables.get(f"RAFTCLUSTER_{name.upper()}", "")
+    value = plain_value(variables.get(f"RAFTCLUSTER_{name.upper()}", ""))
+    options = without_comment(variables.get("RAFTCLUSTER_OPTIONS", ""))
     option = f"--{name.replace('_', '-')}"
     with suppress(ValueError):  # A quote is not closed.
-        for word, following in pairwise([*shlex.split(variables.get("RAFTCLUSTER_OPTIONS", "")), ""]):
+        for word, following in pairwise([*shlex.split(options), ""]):
             if word == option:
                 value = following
             elif word.startswith(f"{option}="):
@@ -57,5 +58,5 @@ def _variables(text: str) -> dict[str, str]:
             value = re.sub(r'\\(?:\n|([$`"\\]))', r"\1", found["double"])
         else:
             value = re.sub(r"\\(?:\n|(.))", r"\1", found["bare"])
-        variables[found["name"]] = without_comment(value).strip()
+        variables[found["name"]] = value
     return variables

@@ -119,6 +119,7 @@ def test_init_warns_and_continues_if_the_app_fails_to_load(
         ("export RAFTCLUSTER_APP='shop:app' #checked", "shop:app"),
         ('RAFTCLUSTER_APP="/opt/my \\"shop\\"/a.py:app"', '/opt/my "shop"/a.py:app'),
         ("RAFTCLUSTER_APP=/opt/my\\ shop/\\\na.py:app", "/opt/my shop/a.py:app"),
+        ("RAFTCLUSTER_APP=\"'/opt/shop # 2/a.py:app'\"", "/opt/shop # 2/a.py:app"),
         ("RAFTCLUSTER_APP=old:app\nRAFTCLUSTER_APP=shop:app", "shop:app"),
         ("RAFTCLUSTER_APP=old:app\nRAFTCLUSTER_APP=", ""),
         ("# RAFTCLUSTER_APP=old:app\n;RAFTCLUSTER_APP=old:app", ""),
