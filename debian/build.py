@@ -26,8 +26,8 @@ from raftcluster import native
 from raftcluster.cli.main import main
 from raftcluster.errors import Refusal
 from raftcluster.hosts.deployment import artefact
-from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.artefact import GLIBC, SUMS, WHEELS, Artefact
+from raftcluster.hosts.installation import own_python, scripts
+from raftcluster.hosts.installation.artefact import GLIBC, PYTHON, SUMS, WHEELS, Artefact
 from raftcluster.hosts.installation.paths import (
     DIRECTORY,
     KEEP_FILES,
@@ -69,6 +69,7 @@ def build(target: Path) -> Path:
         if native.EXTENSION is None:
             sys.exit(f"the package needs the C extension, which is here: {native.EXTENSION_STATE}")
         pushed = artefact(Path(place) / "artefact")
+        _warn_of_missing_licenses(pushed)
         tree = Path(place) / "tree"
         _fill(tree, pushed)
         control = _control(pushed, tree)
@@ -82,6 +83,16 @@ def build(target: Path) -> Path:
         words = ["dpkg-deb", "--root-owner-group", "-Zgzip", "--build", str(tree), str(file)]
         subprocess.run(words, check=True, stdout=sys.stderr, env={**os.environ, "SOURCE_DATE_EPOCH": EPOCH})
     return file
+
+
+def _warn_of_missing_licenses(pushed: Artefact) -> None:
+    (python,) = (each for each in pushed.wheels if each.project == PYTHON)
+    if missing := own_python.missing_licenses(pushed.file(python)):
+        print(
+            f"warning: the package lacks the licenses of {', '.join(missing)}, which this machine does not have. To "
+            "pass it on to others, build it with a distribution's Python, or one that micromamba has just installed.",
+            file=sys.stderr,
+        )
 
 
 def _fill(tree: Path, pushed: Artefact) -> None:

@@ -3,7 +3,7 @@
     bin/python3       the interpreter, which looks for shared libraries in `lib` first
     lib/              the standard library, and the shared libraries that it needs, except for the C library
     libc/             glibc, if this Python needs a newer one than hosts may have; only a host with an older one uses it
-    licenses/
+    licenses/         with the file MISSING, if this machine has none for some of the shared libraries
 
 The running Python is the one for which the wheels and the C extension were chosen, and it is at hand without a network.
 The same files always give the same bytes.
@@ -32,6 +32,7 @@ from raftcluster.internal.system.file_status import is_file
 from raftcluster.transport.memory_file import memory_file
 from raftcluster.transport.tls import HOST_ROOTS
 
+_UNLICENSED: Final = "MISSING"
 _LEFT_OUT: Final = shutil.ignore_patterns(
     *("__pycache__", "site-packages", "dist-packages", "sitecustomize.py", "EXTERNALLY-MANAGED", "ensurepip"),
     *("config-3*", "test", "_test*", "_ctypes_test*", "xx*", "_xx*"),
@@ -81,13 +82,20 @@ def pack(folder: Path, patchelf_wheel: Path, scratch: Path) -> Path:
         if glibc > GLIBC:
             _add_glibc(needed["libc.so.6"].parent, interpreter, patchelf_wheel, scratch / "libc")
             carried["libc.so.6"] = needed["libc.so.6"]
-    for name, file in _licenses([executable, *carried.values()]):
-        _copy(file, scratch / "licenses" / name)
+    _add_licenses([executable, *carried.values()], scratch / "licenses")
 
     tag = f"cp{sys.version_info.major}{sys.version_info.minor}"
     archive = folder / f"{PYTHON}-{platform.python_version()}-{tag}-{tag}-{system}_{platform.machine()}.tar.gz"
     _write_archive(scratch, archive)
     return archive
+
+
+def missing_licenses(archive: Path) -> list[str]:
+    """Return the names of the shared libraries in `archive` whose licenses are not in it."""
+    with tarfile.open(archive) as tar, suppress(KeyError):
+        if listing := tar.extractfile(f"licenses/{_UNLICENSED}"):
+            return listing.read().decode().splitlines()
+    return []
 
 
 def _is_c_library(name: str) -> bool:
@@ -152,26 +160,36 @@ def _add_glibc(source: Path, interpreter: Path, patchelf_wheel: Path, target: Pa
     (target / "offset").write_text(str(interpreter.read_bytes().index(padded.encode())), "ascii")
 
 
-def _licenses(binaries: Collection[Path]) -> Iterator[tuple[str, Path]]:
-    """Yield the license files that this machine has for `binaries`, each with a name for its copy."""
+def _add_licenses(binaries: Collection[Path], target: Path) -> None:
+    """Copy the licenses that this machine has for `binaries` to `target`, and list the binaries that have none."""
+    unlicensed = {each.name for each in binaries}
+    for owner, place, covered in _license_places(binaries):
+        for file in filter(is_file, (place, *place.rglob("*"))):
+            _copy(file, target / owner / (file.name if file == place else file.relative_to(place)))
+            unlicensed -= covered
+    if unlicensed:
+        target.mkdir(exist_ok=True)
+        (target / _UNLICENSED).write_text("".join(f"{each}\n" for each in sorted(unlicensed)), "utf-8")
+
+
+def _license_places(binaries: Collection[Path]) -> Iterator[tuple[str, Path, set[str]]]:
+    """Yield each package's name, the file or folder that should have its license, and the names of its `binaries`."""
     prefix = Path(sys.base_prefix)
     names = {each.name for each in binaries}
-    places = {"python": Path(os.__file__).with_name("LICENSE.txt")}
+    yield "python", Path(os.__file__).with_name("LICENSE.txt"), {each for each in names if "python" in each}
     if prefix != Path("/usr"):
-        places |= {each.name: each for each in prefix.glob("share/licenses/*")}
+        yield from ((each.name, each, set()) for each in prefix.glob("share/licenses/*"))
     for record in prefix.glob("conda-meta/*.json"):
         package = json.loads(record.read_bytes())
-        if not names.isdisjoint(Path(each).name for each in package["files"]):
-            places[package["name"]] = Path(package.get("extracted_package_dir", prefix), "info/licenses")
+        if covered := names.intersection(Path(each).name for each in package["files"]):
+            yield package["name"], Path(package.get("extracted_package_dir", prefix), "info/licenses"), covered
     owners = _ask("dpkg-query", "--search", *(f"*/{each}" for each in names))
-    for owner in re.findall(r"^([\w.+-]+)\S*: /", owners, re.MULTILINE):
-        places[owner] = Path("/usr/share/doc", owner, "copyright")
-    for line in _ask("rpm", "--query", "--licensefiles", "--file", *map(str, binaries)).splitlines():
-        if line.startswith("/"):
-            places[Path(line).parent.name] = Path(line).parent if "/licenses/" in line else Path(line)
-    for owner, place in places.items():
-        for file in filter(is_file, (place, *place.rglob("*"))):
-            yield f"{owner}/{file.name if file == place else file.relative_to(place)}", file
+    for owner, path in re.findall(r"^([\w.+-]+)\S*: (/.*)", owners, re.MULTILINE):
+        yield owner, Path("/usr/share/doc", owner, "copyright"), {Path(path).name}
+    for binary in binaries:
+        for line in _ask("rpm", "--query", "--licensefiles", "--file", str(binary)).splitlines():
+            if line.startswith("/"):
+                yield Path(line).parent.name, Path(line), {binary.name}
 
 
 def _ask(*command: str) -> str:
