@@ -23,7 +23,7 @@ from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
-from raftcluster.lifecycle import keeping_data
+from raftcluster.lifecycle import keeping_data, machine_record
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import REJOIN
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -40,7 +40,7 @@ from raftcluster.membership.joining.node_record import NO_TABLE_YET, WANTS_FIREW
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.migration import Migration
-from raftcluster.storage.directory import check_node, read_object
+from raftcluster.storage.directory import DataDirectory, check_node, read_object
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
@@ -298,7 +298,7 @@ def request_certificate(
         Rejected: An argument is invalid.
         StorageRefusal, MissingPrivilege, Refusal: The directory or the firewall cannot be used, as for `init`.
     """
-    offer = make_offer(load_mail, machines, extensions, features)(mail)
+    offer = make_offer(load_mail, machines, extensions, features)(mail, {})
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
@@ -369,17 +369,26 @@ def make_offer(
     machines: Sequence[StateMachine | Migration],
     extensions: GivenExtensions,
     features: Sequence[str],
-) -> Callable[[bool], Offer]:
-    """Return a function that builds the application's `Offer`, given whether the cluster has mail.
+) -> Callable[[bool, Mapping[str, int]], Offer]:
+    """Return a function that builds the application's `Offer`, given whether the cluster has mail, and its schemas.
 
     Raises `Rejected` if an argument is invalid.
     """
 
-    def offer(has_mail: bool) -> Offer:
+    def offer(has_mail: bool, held: Mapping[str, int]) -> Offer:
         everything = MachineSet(machines, choose_extensions(load_mail, has_mail, extensions))
-        return Offer(everything.schemas(), checked(everything.supported_features(features)))
+        oldest = everything.schemas()
+        everything.resume_from(held)
+        schemas = everything.schemas()
 
-    offer(False)  # Report bad arguments before creating a directory or contacting a member.
+        def store(directory: DataDirectory) -> None:
+            # A record makes the node require its machines, so it names only those that skip a migration.
+            if later := dict(sorted(schemas.items() - oldest.items())):
+                machine_record.write(directory, machine_record.MachineRecord(later))
+
+        return Offer(schemas, checked(everything.supported_features(features)), store)
+
+    offer(False, {})  # Report bad arguments before creating a directory or contacting a member.
     return offer
 
 

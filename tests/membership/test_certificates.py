@@ -43,7 +43,7 @@ def join_host(cluster: MembershipCluster, token: Token, number: int, **other: An
     where = ("127.0.0.1", port())
     options: dict[str, Any] = {
         "name": f"mx{number}.example.org", "listen": where, "advertise": where, "product": PRODUCT,
-        "offer": lambda has_mail: Offer(SCHEMA, ()),
+        "offer": lambda *_: Offer(SCHEMA, (), lambda directory: None),
     }  # fmt: skip
     return join(cluster.folder / f"mx{number}", cluster.address, token, **(options | other))
 

@@ -63,7 +63,7 @@ def join_host(cluster: MembershipCluster, token: Token, number: int = 2, **other
         "listen": where,
         "advertise": where,
         "product": PRODUCT,
-        "offer": lambda has_mail: Offer(schema, ()),
+        "offer": lambda *_: Offer(schema, (), lambda directory: None),
     }
     return join(cluster.folder / f"mx{number}", cluster.address, token, **(options | other))
 
@@ -334,10 +334,10 @@ def test_join_succeeds_if_certificates_rotate_midway(
 
 @pytest.mark.slow
 def test_join_succeeds_if_the_root_in_the_greeting_is_two_generations_old(cluster: MembershipCluster) -> None:
-    def rotate_twice(has_mail: bool) -> Offer:
+    def rotate_twice(*_: object) -> Offer:
         for _ in range(2):
             rotate()
-        return Offer(SCHEMA, ())
+        return Offer(SCHEMA, (), lambda directory: None)
 
     def rotate() -> None:
         number = cluster.certs.rotate()

@@ -44,8 +44,8 @@ def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> part
     """Return a call of `join` whose arguments match the cluster, except for those in `other`."""
     where = ("127.0.0.1", free_ports(1)[0])
     schema = other.pop("schema", {each.name: each.schema for each in all_machines()})
-    offer = join.Offer(schema, other.pop("features", FEATURES))
-    own = {"name": "mx2", "listen": where, "advertise": where, "product": PRODUCT, "offer": lambda has_mail: offer}
+    offer = join.Offer(schema, other.pop("features", FEATURES), lambda directory: None)
+    own = {"name": "mx2", "listen": where, "advertise": where, "product": PRODUCT, "offer": lambda *_: offer}
     return partial(join.join, path, cluster.nodes[0].place, Token.parse(token), **(own | other))
 
 

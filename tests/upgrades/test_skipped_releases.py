@@ -11,7 +11,7 @@ from raftcluster import Migration, Node, Rejected
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.testing import Cluster
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -106,6 +106,26 @@ def test_member_that_has_missed_a_switch_follows_with_a_later_release() -> None:
         restart(cluster, 2, *chain())
         wait_for_version(cluster, 3)
         assert dict(Shop3(cluster[0]).prices.items()) == {"tea": Price(300), "jam": Price(400)}
+
+
+@pytest.mark.parametrize("program", [Shop2(), Shop3(), Migration(old=Shop1(), new=Shop2())])
+def test_host_with_a_chain_joins_a_cluster_that_runs_a_later_version(program: Any, tmp_path: Path) -> None:
+    running = program.latest if isinstance(program, Migration) else program
+    with Cluster(1, program, mail=False, replay=False) as cluster:
+        wait_for_version(cluster, running.schema)
+        eventually(lambda: cluster[0]._replication.machines_hello["schema"]["shop"] == running.schema)
+        type(running)(cluster[0]).put("tea", 3)
+        token = str(cluster[0].members.invite("mx9"))
+        listen = ("127.0.0.1", free_ports(1)[0])
+        address = cluster[0]._mesh.address
+        raftcluster.join(tmp_path / "mx9", address=address, token=token, node="mx9", listen=listen, machines=chain())
+        with Node.open(tmp_path / "mx9", machines=chain()) as node:
+            node.wait_ready(PATIENCE_SECONDS)
+            assert node.schemas()["shop"] == running.schema
+            assert Shop3(node).prices["tea"] == Price(300)
+            restart(cluster, 0, *chain())
+            eventually(lambda: node.schemas()["shop"] == 3)
+            assert Shop3(node).prices["tea"] == Price(300)
 
 
 class Forgetful(Replicated, name="shop", version=3):

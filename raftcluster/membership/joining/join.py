@@ -130,6 +130,8 @@ class Offer(NamedTuple):
     """The schema version of each state machine, by name."""
     features: Sequence[str]
     """The features that the application supports."""
+    store: Callable[[DataDirectory], None]
+    """Records in the new directory at which schemas its node has to start."""
 
 
 @dataclass(slots=True, repr=False)
@@ -172,7 +174,7 @@ def join(
     listen: Address,
     advertise: Address,
     product: str,
-    offer: Callable[[bool], Offer],
+    offer: Callable[[bool, Mapping[str, int]], Offer],
     realm: str = "standalone",
     firewall: Mapping[str, Any] | None = None,
     reason: str = "",
@@ -189,7 +191,7 @@ def join(
 
     Args:
         name: The node's name, which must match the invitation.
-        offer: Called with whether the cluster has mail. Returns what the application runs in such a cluster.
+        offer: Called with whether the cluster has mail, and its schemas. Returns what the application runs there.
         firewall: The result of the firewall's pre-installation check, or None for a node without firewall rules.
         reason: A string of up to 253 bytes for the audit trail.
         former: The joiner's previous membership, which is removed. In that case the joiner creates the token itself.
@@ -216,7 +218,7 @@ def join(
         # The greeting is not verified. A forged one can only lead to an offer that the members refuse.
         greeting = request_greeting(address, listen[0])
         check_member_version(greeting)
-        schema, features = offer(has_mail(greeting))
+        schema, features, store_schemas = offer(has_mail(greeting), field(greeting, "schema", dict))
         hello = {"product": product, "schema": dict(schema), "migrating": targets(checked(features))}
         root, stream = _dial(address, listen[0], greeting["root"], token, hello, progress)
         with closing(stream):
@@ -265,6 +267,7 @@ def join(
             node[JOINED_WITH] = arguments
             if arbiter:
                 node["arbiter"] = True
+            store_schemas(directory)
             joined = store_member(bundle, directory, keystore, node_id, node, partial(_from_token, token))
             with suppress(Unavailable):  # The join is complete even if the member has gone.
                 stream.send({"stored": True})
