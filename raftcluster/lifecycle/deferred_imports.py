@@ -25,6 +25,8 @@ from raftcluster.objects.methods import Method
 
 _LAZY: Final[Any] = getattr(types, "LazyImportType", ())  # Python 3.14 has no lazy imports.
 _HANDLERS: Final = frozenset({"ImportError", "ModuleNotFoundError"})
+_SELF: Final = object()
+"""Stands for the instance or class that a method is called on."""
 
 
 def perform_imports(machine: StateMachine) -> None:
@@ -70,8 +72,10 @@ def _used_by(code: types.CodeType, module: dict[str, Any], attributes: Mapping[s
             found = module.get(each.argval)
         elif each.opname == "LOAD_ATTR":
             found = _attribute(found, each.argval, attributes)
+        elif each.opname == "LOAD_SUPER_ATTR":
+            found = attributes.get(each.argval)
         else:
-            found = None
+            found = _SELF if _loads_self(each) else None
         if type(found) is _LAZY:
             found = found.resolve()
         yield found
@@ -84,12 +88,21 @@ def _goes_straight_on(instruction: dis.Instruction) -> bool:
     return instruction.opcode not in dis.hasjump and instruction.opname != "RETURN_VALUE"
 
 
+def _loads_self(instruction: dis.Instruction) -> bool:
+    if "LOAD_FAST" not in instruction.opname and instruction.opname != "LOAD_DEREF":
+        return False
+    names = instruction.argval  # One instruction may handle two variables.
+    return (names[-1] if type(names) is tuple else names) in ("self", "cls")
+
+
 def _attribute(owner: Any, name: str, attributes: Mapping[str, Any]) -> Any:
-    """Return an attribute of a module or class. Any other `owner` is taken for `self`, which has the `attributes`."""
+    """Return an attribute of a module, a class or `_SELF`, which has the `attributes`. Otherwise return None."""
+    if owner is _SELF:
+        return attributes.get(name)
     if type(owner) is types.ModuleType and f"{owner.__name__}.{name}" in getattr(sys, "lazy_modules", ()):
         if not hasattr(owner, name):  # After `lazy import a.b`, this lookup imports `a.b` if it can.
             importlib.import_module(f"{owner.__name__}.{name}")
-    return (vars(owner) if type(owner) in (types.ModuleType, type) else attributes).get(name)
+    return vars(owner).get(name) if type(owner) in (types.ModuleType, type) else None
 
 
 def _package(module: str | None) -> str:

@@ -7,6 +7,7 @@ import threading
 from itertools import count
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -62,6 +63,10 @@ class Rules(Replicated, name="rules"):
         return b"text".decode(charset)
 
     @command
+    def find_zone(self, name: str) -> None:
+        ZoneInfo(name)
+
+    @command
     def raise_os_error(self, number: int | None) -> None:
         raise PermissionError("not the owner") if number is None else OSError(number, "on this host")
 
@@ -100,8 +105,12 @@ def test_error_that_may_be_one_hosts_gives_an_unknown_outcome_and_stops_no_node(
             batch.call()
         with pytest.raises(Refusal, match="not the owner"):
             rules.raise_os_error(None)
-        with pytest.raises(Refusal, match="unknown encoding"):
+        with pytest.raises(OutcomeUnknown, match="unknown encoding"):
             rules.decode("mbcs")
+        with pytest.raises(Refusal, match="not a text encoding"):
+            rules.decode("hex")
+        with pytest.raises(OutcomeUnknown, match="No time zone"):
+            rules.find_zone("Europe/Atlantis")
         assert rules.decode("ascii") == "text"
 
 
@@ -130,12 +139,16 @@ NEEDED = [
     ("", "import absent_module"),
     ("", "from absent_module import prices"),
     ("", "self._price()"),
+    ("", "print(name, self._price())"),
+    ("", "(lambda: self._price())()"),
     ("def price():\n    import absent_module", "[price() for _ in name]"),
 ]
 OPTIONAL = [
     ("", "pass"),
     ("", "import json"),
     ("", "__import__(name)"),
+    ("", "name.on_the_callers_side"),
+    ("", "self.orders[name].on_the_callers_side()"),
     ("", "try:\n            import absent_module\n        except Exception:\n            pass"),
     ("", "if name:\n            import absent_module"),
     ("", "try:\n            self._price()\n        except ImportError:\n            pass"),

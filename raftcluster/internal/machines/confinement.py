@@ -113,11 +113,17 @@ def latest_rules() -> Iterator[None]:
 
 
 def may_depend_on_host(error: BaseException) -> bool:
-    """Return whether other nodes may have run the same code without `error`: an import or a system call has failed.
+    """Return whether other nodes may have run the same code without `error`.
+
+    That is so if a system call has failed, or if this host lacks a module, a codec or a time zone.
 
     Unlike the `HOST_FAULTS`, such an error does not stop the node, because a caller's input can cause it on all nodes.
     """
-    return isinstance(error, ImportError) or (isinstance(error, OSError) and error.errno is not None)
+    if type(error) is LookupError:  # A missing codec has no class of its own.
+        return any(type(each) is str and each.startswith("unknown encoding") for each in error.args)
+    if isinstance(error, OSError):
+        return error.errno is not None
+    return isinstance(error, ImportError) or type(error).__name__ == "ZoneInfoNotFoundError"
 
 
 def note_fault(fault: StorageRefusal | MemoryError) -> None:
