@@ -21,7 +21,7 @@ from raftcluster.objects.keys import END
 from raftcluster.objects.row_format import HEAD, ROWS
 from raftcluster.objects.rows import table_prefix
 from raftcluster.objects.table_type import TableType
-from raftcluster.objects.type_changes import Fault, faults, field_paths, table_types
+from raftcluster.objects.type_changes import Fault, faults, field_paths, table_types, upgraded_versions
 
 
 def check_readable(old: Definition, new: Definition) -> None:
@@ -93,6 +93,7 @@ def _check_version(new: Definition, predecessors: Sequence[Definition], node: st
             if revived and version in _versions_of_rows(tables, name):
                 path = min(revived)
                 remedy = "give the new field the type Annotated[..., StoredAs(...)] with an unused name"
+                remedy += ", or remove it from the type that upgrade= takes"
                 raise _reused(new, f"the field {path}", path, remedy)
 
 
@@ -121,8 +122,11 @@ def _revived_fields(new: Definition, name: str, version: int, earlier: Mapping[i
     """Return the fields that `new` would read from a table's rows of `version`, though its predecessor lacks them."""
     table = _by_stored_name(new).get(name)
     previous = _table_signatures(earlier[max(earlier)]).get(name)
-    if table is None or previous is None or table.reader_of(version) is not table.reader_of(max(earlier)):
-        return []  # An upgrade function takes these rows in their own type.
+    if table is None or previous is None:
+        return []
+    has_own_reader = table.reader_of(version) is not table.reader_of(max(earlier))
+    if has_own_reader and any(version <= last for last in upgraded_versions(previous)):
+        return []  # Both versions take these rows in their own type, so nothing was deleted from them.
     _, stored_type = table_types(earlier[version][name])
     _, previous_type = table_types(previous)
     paths = (field_paths(stored_type) & field_paths(table.reader_of(version).text)) - field_paths(previous_type)

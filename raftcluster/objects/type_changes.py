@@ -64,6 +64,12 @@ def table_types(signature: str) -> tuple[str, str]:
     return key, ", ".join(value)
 
 
+def upgraded_versions(signature: str) -> list[int]:
+    """Return the versions that `upgrade=` names in a table's `TableType.text`."""
+    found = re.finditer(rf"{_QUOTED}|, after version ([0-9]+) from ", signature)
+    return [int(each[1]) for each in found if each[1]]
+
+
 def field_paths(text: str) -> set[tuple[str, ...]]:
     """Return the paths of all fields within the type that `text` describes, in the form of `Fault.fields`."""
     paths = set()

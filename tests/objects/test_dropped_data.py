@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from raftcluster import Migration, Node
+from raftcluster import Migration, Node, Rejected
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.objects.definition import SWEEP
 from raftcluster.objects.row_format import CHANGES, EXPIRY, ROWS
@@ -91,3 +91,25 @@ def test_dropped_data_is_deleted_after_the_switch_even_if_its_version_is_skipped
         assert list(users.values()) == [User2("kept", [None, Login2("ann")])] * COUNT
         cluster.advance(3601)
         assert len(users) == COUNT // 2
+
+
+def without_logins(old: User) -> User2:
+    return User2(old.password, [])
+
+
+class Regretful(Replicated, name="users", version=3):
+    """Reads the rows of version 1 with the field that version 2 has dropped."""
+
+    users = Table(User2, key=int, upgrade={1: without_logins})
+
+
+def test_upgrade_function_that_needs_a_deleted_field_is_refused_before_the_switch() -> None:
+    with Cluster(1, Users(), mail=False, replay=False) as cluster:
+        Users(cluster[0]).fill()
+        cluster.stop(0)
+        cluster.start(0, Migration(old=Users(), new=Users2()))
+        eventually(lambda: secrets(cluster[0]) == 0)
+        cluster.stop(0)
+        with pytest.raises(Rejected, match=r"users\.logins\.password"):
+            cluster.start(0, Migration(old=Users2(), new=Regretful()))
+        assert Users2(cluster.start(0, Users2())).users[0].password == "kept"
