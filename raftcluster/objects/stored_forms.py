@@ -5,6 +5,7 @@ Every spelling of a type has the same stored form. Up to release 2.0, the form d
 * In a union, an alias of a `type` statement or a type variable was one member, and was tagged with its own name.
 * A `StoredAs` in such an alias was ignored.
 * A field was `Any` if its type came from the arguments of a generic base, or from the default of a type variable.
+* A field was None if its default hid its type, as in `date: Optional[date] = None`.
 
 A class with such a type has a second definition, *as spelled*. It applies in a cluster whose catalog has that form, so
 the class keeps its signatures and rows there, and so do its later versions. Nodes and handles choose alike.

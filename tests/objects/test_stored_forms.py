@@ -1,16 +1,20 @@
 """A class that release 2.0 stored as it was spelled keeps that form in its cluster, and has the usual one in others."""
 
+import asyncio
 import enum
+import threading
 from dataclasses import dataclass
-from typing import Annotated, Literal, NotRequired, TypedDict
+from datetime import date
+from typing import Annotated, Literal, NotRequired, Optional, TypedDict
 
 import pytest
 
-from raftcluster import Migration, Rejected
+from raftcluster import Migration, Rejected, Worker
 from raftcluster.codec import unpack
 from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.objects import Dict, Replicated, StoredAs, Table, command, read
 from raftcluster.objects.encoding import Scope, encoding_of
+from raftcluster.objects.handle import TwoFormHandle
 from raftcluster.objects.row_format import ROWS, VALUE_IN_ROW
 from raftcluster.testing import Cluster
 from tests.released import objects_of_3_0
@@ -104,8 +108,43 @@ def test_new_cluster_has_the_usual_form():
         assert rows_of(cluster[0]) == [USUAL_ROW] * 2
 
 
+@pytest.mark.slow
+def test_worker_asks_for_the_form_outside_the_event_loop(monkeypatch, tmp_path):
+    read_catalog = TwoFormHandle._read_catalog
+    threads = []
+
+    def recording(*arguments):
+        threads.append(threading.current_thread())
+        return read_catalog(*arguments)
+
+    async def use_from_asyncio(worker):
+        assert await Rules(worker).put.acall("anna", RULE) == ["anna"]
+        assert await Rules(worker).rows.aget("anna") == RULE
+        assert await Rules(worker).rows.alen() == 1
+        assert [each async for each in Rules(worker).rows.avalues()] == [RULE]
+
+    monkeypatch.setattr(TwoFormHandle, "_read_catalog", recording)
+    with Worker(tmp_path / "absent.sock") as early:
+        assert Rules(early).rows is not None  # A program may do this before its node has started.
+    with Cluster(1, Rules, mail=False, replay=False) as cluster:
+        asyncio.run(use_from_asyncio(cluster.worker(0)))
+    assert threads
+    assert threading.current_thread() not in threads
+
+
 def test_two_aliases_of_a_list_are_told_apart_by_their_names():
     assert encoding_of(Names | Numbers, Scope()).encode([1]) == ["Numbers", [1]]
+
+
+def test_field_whose_default_hid_its_type_keeps_its_released_signature():
+    @dataclass
+    class Entry:
+        date: Optional[date] = None  # noqa: UP045 - Release 2.0 refuses `None | None`.
+
+    class Entries(Dict[str, Entry], name="entries"): ...
+
+    usual, as_spelled = (each.tables["table"].reader_of(1).text for each in Entries._definition.forms)
+    assert (usual, as_spelled) == ("{date: None | date}", "{date: None}")
 
 
 class Options(TypedDict):
