@@ -26,7 +26,7 @@ def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> A
         # If the parent ignores SIGCHLD, this process does too, and every program that it runs would seem to succeed.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         if command_name(sys.argv[1:]) == "serve":
-            may_start_over = True
+            may_start_over = _has_own_command_line()
             # `serve` replaces these handlers before it starts anything that it would have to close or undo.
             for number in (signal.SIGTERM, signal.SIGINT):
                 signal.signal(number, lambda *_: os._exit(0))
@@ -36,6 +36,12 @@ def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> A
     from raftcluster.cli.main import main
 
     return main(args, *options, **named_options)
+
+
+def _has_own_command_line() -> bool:
+    """Return whether an interpreter was started with the arguments in `sys.argv`, which a wrapper may have replaced."""
+    program = len(sys.orig_argv) - len(sys.argv)
+    return program > 0 and sys.orig_argv[program + 1 :] == sys.argv[1:] and not getattr(sys, "frozen", False)
 
 
 def command_name(arguments: list[str]) -> str | None:

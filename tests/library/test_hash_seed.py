@@ -127,3 +127,21 @@ def test_seed_that_the_operator_has_set_is_kept(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setenv("PYTHONHASHSEED", "4711")
     with ServiceProcess(tmp_path / "node", app=APP) as service:
         assert Orders(service.worker).variable() == "4711"
+
+
+def test_wrapper_that_sets_the_arguments_is_not_started_over(tmp_path: Path) -> None:
+    directory = tmp_path / "node"
+    raftcluster.init(directory, cluster="demo", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), mail=False)
+    wrapper = tmp_path / "wrapper.py"
+    wrapper.write_text(f"""
+import runpy, sys
+sys.path.insert(0, {str(ROOT)!r})
+sys.argv[1:] = ["-C", {str(directory)!r}, "serve", "--app", {APP!r}]
+runpy.run_module("raftcluster", run_name="__main__")
+""")
+    child = Child("serve", [sys.executable, str(wrapper)], tmp_path / "log")
+    try:
+        assert order_at(directory)
+        assert child.stop(PATIENCE_SECONDS) == 0
+    finally:
+        child.kill()

@@ -54,9 +54,9 @@ def read(directory: str | os.PathLike[str]) -> bytes | None:
 def is_open() -> bool:
     """Return whether a new process of this program should get the cluster's seed.
 
-    An operator's own choice is kept, because the other hosts have it too. A frozen application ignores the variable.
+    An operator's own choice is kept, because the other hosts have it too.
     """
-    return _running is None and not os.environ.get(_VARIABLE, "").isdecimal() and not getattr(sys, "frozen", False)
+    return _running is None and not os.environ.get(_VARIABLE, "").isdecimal()
 
 
 def note_start(directory: str | os.PathLike[str]) -> None:
