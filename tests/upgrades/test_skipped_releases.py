@@ -115,7 +115,7 @@ def test_host_with_a_chain_joins_a_cluster_that_runs_a_later_version(program: An
         wait_for_version(cluster, running.schema)
         eventually(lambda: cluster[0]._replication.machines_hello["schema"]["shop"] == running.schema)
         type(running)(cluster[0]).put("tea", 3)
-        token = str(cluster[0].members.invite("mx9"))
+        token = str(cluster[0].members.invite("mx9", observer=True))
         listen = ("127.0.0.1", free_ports(1)[0])
         address = cluster[0]._mesh.address
         raftcluster.join(tmp_path / "mx9", address=address, token=token, node="mx9", listen=listen, machines=chain())
