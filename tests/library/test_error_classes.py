@@ -96,3 +96,10 @@ def test_outage_is_no_rejection(cluster: Cluster) -> None:
 def test_passing_state_keeps_its_class_and_its_exit_code_on_the_socket(error: TryAgain, exit_code: int) -> None:
     received = protocol.revive(protocol.describe(error))
     assert (type(received), received.code, received.exit_code) == (TryAgain, error.code, exit_code)
+
+
+@pytest.mark.parametrize(("code", "kind"), [("machine-failed", Refusal), ("no-machine", TryAgain)])
+def test_rejection_of_release_2_0_gets_its_class_and_stays_a_rejection_on_the_socket(code: str, kind: type) -> None:
+    received = protocol.revive({"class": "Rejected", "code": code, "message": "text"})
+    assert (type(received), received.code) == (kind, code)
+    assert protocol.describe(received)["class"] == "Rejected"
