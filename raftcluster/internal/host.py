@@ -100,10 +100,8 @@ class Host(Protocol):
     The methods may be called from any thread.
 
     A *request id* is a 16-byte idempotency key that identifies one command forever. If it is reused, the command is not
-    applied again, and the caller gets the first result. If the id was first used for another state machine, or for
-    another method of an object, or is a `ChosenId` with another fingerprint, the caller gets `Rejected` with the code
-    `id-reused` instead. For an id that is not chosen, a node checks this against the last 16 MiB of the commands that
-    it has applied since startup or had in its log at startup.
+    applied again, and the caller gets the first result. If a `ChosenId` was first used within the last day for another
+    state machine, method or fingerprint, the caller gets `Rejected` with the code `id-reused` instead.
 
     The cluster keeps the results of its last 65,536 commands, up to 64 MiB in total. If an older command ended in
     `OutcomeUnknown`, a retry on the same node ends the same way. On another node, or after a restart, the retry is

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftcluster import OutcomeUnknown, Rejected, once
+from raftcluster import Rejected, once
 from raftcluster.internal import limits
 from raftcluster.objects import Counter
 from raftcluster.testing import Cluster
@@ -37,10 +37,10 @@ def test_id_is_refused_for_another_object_method_or_argument_also_after_a_restar
         assert orders.add(1) == 1
 
 
-def test_call_does_not_get_a_result_whose_first_use_is_forgotten(cluster):
+def test_retry_after_the_day_does_not_fail_in_a_quiet_cluster(cluster):
     cluster.advance(limits.CHOSEN_RESULT_SECONDS + 1)
     orders = Orders(cluster[0], deadline=PATIENCE_SECONDS)
     assert orders.add(1) == 2
-    with once("first"), pytest.raises(OutcomeUnknown):
-        orders.add(5)
+    with once("first"):
+        assert orders.add(1) == 1
     assert orders.add(1) == 3

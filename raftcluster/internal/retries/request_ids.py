@@ -73,10 +73,10 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
     Each call in the block that can change the cluster gets a request id, which is derived from `ident` and the order of
     these calls. For a day, a retry on any node or worker gets the outcome of the same change. If it asks for another
     change than the first attempt, it is not applied, and raises `Rejected` with the code `id-reused`. The author, the
-    reason, conditions and timeouts may differ, and a retry may read whatever it likes.
+    reason, conditions and timeouts may differ, but no argument of an object's command. A retry may read what it likes.
 
     An error that means "try again later" is no outcome, so the retry runs anew. That applies to `Unavailable`,
-    `Refusal`, `RateExceeded`, `QueueFull` and their subclasses.
+    `Refusal`, `RateExceeded`, `QueueFull` and their subclasses, but not to a bug in a command (`machine-failed`).
 
     The block covers the tasks and threads that inherit its context, as those of `asyncio.gather` and
     `asyncio.to_thread` do, until it ends. A thread pool inherits none, so submit `contextvars.copy_context().run` to
