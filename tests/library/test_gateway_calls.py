@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from raftcluster import Envelope, LeaseLost, Node, RaftclusterError, Refusal, Rejected, TryAgain, Worker
-from raftcluster.objects import Counter, RateExceeded, RateLimit, read
+from raftcluster.objects import Counter, Queue, RateExceeded, RateLimit, read
 from raftcluster.server.call_server import WORKER_THREADS, offered_calls
 from raftcluster.testing import Cluster
 from tests.support.helpers import PATIENCE_SECONDS
@@ -29,12 +29,15 @@ class NextLimits(RateLimit, name="limits"):
         return 1
 
 
+class Jobs(Queue[int], name="jobs"): ...
+
+
 class NotDeployed(Counter, name="not_deployed"): ...
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(1, Limits, replay=False) as running:
+    with Cluster(1, Limits, Jobs, replay=False) as running:
         yield running
 
 
@@ -103,6 +106,10 @@ def test_remark_never_fails_the_work(cluster: Cluster, host: Host, remark: str) 
     host.greylist.records.forget(sender="anna@example.net", reason=remark)
     host.quarantine.configure({"retention": 86_400 + len(remark)}, reason=remark)
     assert cluster[0].members.prefer([cluster[0].name], reason=remark) == [cluster[0].name]
+    jobs = Jobs(host)
+    job = jobs.schedule(1, max_attempts=1)
+    assert jobs.fail(job, jobs.take().attempt, remark)
+    assert [each.reason[:3] for each in jobs.dead_letters() if each.id == job] == [remark[:3]]
 
 
 @pytest.mark.parametrize("limit", [3, 30])
