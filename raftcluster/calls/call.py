@@ -129,6 +129,8 @@ class SocketCall(Call):
     """The function whose signature defines the call's parameters. Clients read the default deadline from it."""
     part: Callable[[Any], Any] | None = None
     """Returns the object that has the call's method, given the owner, if that object has no public attribute path."""
+    is_listing: bool = False
+    """Whether the stream ends by itself, so that another one can wait for its thread."""
     resumption: Resumption | None = None
     repeatable: bool = True
     """Whether a worker may retry the call after a lost connection.

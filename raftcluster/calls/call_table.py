@@ -165,7 +165,7 @@ class CallTable:
 
         The result is sent as a stream of items, which `to_result` assembles in the client.
         """
-        call = self._add(name, api, run, {**fields, "is_stream": True})
+        call = self._add(name, api, run, {**fields, "is_stream": True, "is_listing": True})
         by_name = _binder(api)
 
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
@@ -197,7 +197,7 @@ class CallTable:
 
     def pages[**P, T](self, name: str, run: Api[P, Iterator[T]], **fields: Unpack[CallFields]) -> Api[P, Iteration[T]]:
         """Add a call that streams a long result in pages, and return a method that iterates over them."""
-        call = self._add(name, run, run, {**fields, "is_stream": True})
+        call = self._add(name, run, run, {**fields, "is_stream": True, "is_listing": True})
         by_name = _binder(run)
 
         @wraps(run)

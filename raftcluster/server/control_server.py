@@ -31,7 +31,7 @@ class ControlServer(CallServer):
     _max_streams = 16
     connections = 64
     _threads_per_queue = 8
-    _can_streams_wait = False  # An administrator's streams are long-lived, so excess ones are refused immediately.
+    _can_streams_wait = False  # An administrator's watches are long-lived, so excess ones are refused immediately.
 
     def __init__(
         self, node: CoreNode, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict

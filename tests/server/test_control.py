@@ -10,6 +10,7 @@ import socket
 import stat
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -190,6 +191,9 @@ def test_number_of_concurrent_streams_is_limited(client: Client) -> None:
         next(stream)
     with pytest.raises(Unavailable, match="streams"):
         next(client.watch_status())
+    client.config.set("listed", 1)
+    with ThreadPoolExecutor(3 * ControlServer._max_streams) as pool:
+        assert all(pool.map(lambda _: client.config.keys("listed") == ["listed"], range(100))), "listings wait"
     for stream in streams:
         stream.close()
     eventually(lambda: _succeeds(lambda: next(client.watch_status(every=60))))
