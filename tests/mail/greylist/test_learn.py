@@ -6,6 +6,8 @@ import bz2
 import gzip
 import json
 import lzma
+import subprocess
+import sys
 from compression import zstd
 from contextlib import closing
 
@@ -34,3 +36,8 @@ def test_compressed_log_is_read_and_a_damaged_one_is_reported(tmp_path):
             assert json.loads(run(directory, "greylist", "learn", "--json", str(file)).stdout) == {"correspondents": 1}
             file.write_text(LOG)
             assert "is damaged" in run(directory, "greylist", "learn", str(file)).stderr
+
+
+def test_greylist_commands_load_in_a_python_without_optional_decompressors():
+    code = "import sys; sys.modules.update(_bz2=None, _lzma=None, _zstd=None); import raftcluster.cli.greylist"
+    subprocess.run([sys.executable, "-c", code], check=True)
