@@ -137,3 +137,21 @@ def test_hold_waits_until_a_member_of_2_0_has_fetched_the_message(
     with Cluster(tmp_path, 2, **HOLDING) as two:
         content = message("fetched")
         assert file_of(two[1], hold(two[0], content)).read_bytes() == content
+
+
+def test_member_that_has_hung_does_not_delay_each_hold_of_a_quiet_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(extension, "COPY_STREAM", "unknown")
+    monkeypatch.setattr(copies.Copies, "_fetch", lambda self: None)
+    monkeypatch.setattr(second_copy, "HEDGE_SECONDS", 0.05)
+    monkeypatch.setattr(second_copy, "SILENCE_SECONDS", 0.1)
+    monkeypatch.setattr(limits, "QUARANTINE_COPY_SECONDS", 0.2)
+    with Cluster(tmp_path, 2, **HOLDING) as two:
+        eventually(held_mail(two[0]).copies.sources, what="a link to the other host")
+        hold(two[0], message("notices the silence"))
+        (sender,) = held_mail(two[0]).second_copy._senders_by_preference()
+        eventually(lambda: not sender.silence(), what="the end of the transfer")
+        monkeypatch.setattr(second_copy, "SILENCE_SECONDS", NEVER_SECONDS)
+        monkeypatch.setattr(limits, "QUARANTINE_COPY_SECONDS", NEVER_SECONDS)
+        assert two[0].quarantine.describe(hold(two[0], message("goes on")))

@@ -153,6 +153,8 @@ class _Sender:
         self._unfinished: set[Future[bool]] = set()
         self._idle_streams: list[Stream] = []
         self._progress_at = 0.0
+        # Whether the last transfer has ended in silence.
+        self._has_hung = False
 
     def silence(self) -> float:
         """Return for how many seconds the unfinished transfers have made no progress, or 0 if there are none."""
@@ -168,7 +170,8 @@ class _Sender:
             if is_blocked or self._closed.is_set():
                 return None
             if not self._unfinished:
-                self._note_progress()
+                # A member that has hung gets only a moment. On a quiet host, each hold would otherwise notice it anew.
+                self._progress_at = time.monotonic() - (SILENCE_SECONDS - HEDGE_SECONDS if self._has_hung else 0.0)
             transfer = self._threads.submit(self._transfer, message)
             self._unfinished.add(transfer)
         transfer.add_done_callback(self._unfinished.discard)
@@ -193,8 +196,11 @@ class _Sender:
                 has_copy = (message.is_retry and self._has_file(message.id)) or self._push(message)
         except RaftclusterError as error:
             log.debug("%s has not taken message %s: %s", self._links.label(self.peer), message.id, error)
-            return False
-        self._note_progress()
+            has_copy = False
+        else:
+            if has_copy or not self.must_poll:  # The member has answered.
+                self._note_progress()
+        self._has_hung = self.silence() >= SILENCE_SECONDS
         return has_copy
 
     def _has_file(self, ident: str) -> bool:
