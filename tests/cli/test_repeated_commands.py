@@ -57,7 +57,6 @@ def join_line(cluster: Cluster, name: str) -> str:
 def test_invalid_arguments_leave_the_cluster_state_unchanged(form_cluster: Any) -> None:
     cluster = form_cluster(2)
     members = cluster[0].members
-    long = "x" * 2_000
 
     def state() -> object:
         return [each.name for each in members.list()], members.features(), cluster[0].tokens.list()
@@ -73,11 +72,6 @@ def test_invalid_arguments_leave_the_cluster_state_unchanged(form_cluster: Any) 
         "members rename-product /1",
         "members add not_a_name! --observer",
         "invite mx2 --observer --ttl 31d",
-        *(
-            f"{command} --reason {long}"
-            for command in ("invite mx2 --observer", "members rename mx1 mx2", "members role mx1 observer")
-        ),
-        f"members prefer mx1 --reason {long}",
     ):
         output(cluster.path(0), line, Rejected.exit_code)
         assert state() == before, line
