@@ -64,7 +64,7 @@ def test_add_and_preflight_fail_for_an_unresolvable_host(tmp_path: Path, monkeyp
     result = run("preflight", NOWHERE)
     assert result.exit_code == 16
     assert "/etc/hosts" in result.stdout
-    assert "error: 1 of 13 checks failed" in result.stderr
+    assert "error: 1 of 12 checks failed" in result.stderr
 
 
 def test_shell_completion_offers_ssh_known_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ import pytest
 import raftcluster
 from examples import watchdog
 from examples.watchdog import Jobs, Watchdog
-from raftcluster import Client, Migration, MissingPrivilege, Node, NodeHealth, Rejected
+from raftcluster import Client, Migration, MissingPrivilege, Node, NodeHealth, Rejected, Unavailable
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support import python_pages
@@ -145,9 +145,9 @@ def test_extension_can_be_added_to_and_removed_from_a_running_cluster() -> None:
                 status = cluster[0].status()
                 assert status["watchdog_overdue"] == []
                 assert "extension" not in status["alarms"]
-                with pytest.raises(Rejected):
+                with pytest.raises(Unavailable):
                     cluster.worker(0).call("watchdog.done", job="backup", within=60)
-                with pytest.raises(Rejected):
+                with pytest.raises(Unavailable):
                     Jobs(cluster[0], consistency="local").overdue()
             cluster.stop(number)
             cluster.start(number, extensions=[new_watchdog])

@@ -34,7 +34,9 @@ class Probe(Extension):
     name = "probe"
 
     def status(self):
-        flags = [sys.flags.isolated, sys.flags.optimize, sys.flags.utf8_mode, sys.warnoptions[-1:]]
+        # In place of -I, which would hide the hash seed, the child has these two and none of the variables.
+        is_isolated = sys.flags.safe_path and sys.flags.no_user_site
+        flags = [is_isolated, sys.flags.optimize, sys.flags.utf8_mode, sys.warnoptions[-1:]]
         return {"probe_flags": flags, "probe_status": subprocess.run(["false"]).returncode}
 
 

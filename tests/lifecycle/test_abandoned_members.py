@@ -17,6 +17,7 @@ from raftcluster import Node, Rejected, Unavailable, backup
 from raftcluster.errors import TryAgain
 from raftcluster.mail.quarantine.copies import census
 from raftcluster.mail.quarantine.copies.copies import Copies
+from raftcluster.mail.quarantine.copies.second_copy import SecondCopy
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import recovery_statement
 from raftcluster.membership.trust.recovery_statement import RecoveryInquiry
@@ -38,6 +39,7 @@ def stop_copying(monkeypatch: pytest.MonkeyPatch) -> None:
         return []
 
     monkeypatch.setattr(Copies, "_download", download)
+    monkeypatch.setattr(SecondCopy, "make", lambda *_: None)
 
 
 @pytest.mark.nightly

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcluster import Migration, NodeHealth
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster import Migration, NodeHealth, Refusal
+from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_watch
 from raftcluster.lifecycle.stopped_host import explain
@@ -101,7 +101,7 @@ def test_repeated_error_in_a_state_machine_tick_is_logged_once(node, machine, ca
     assert sum(each.name == "raftcluster.engine" and each.levelno == logging.ERROR for each in caplog.records) == 1
 
     machine.apply = lambda command, tables, time: {}[command]
-    with pytest.raises(Rejected):
+    with pytest.raises(Refusal):
         node.propose("mine", 1)
     assert "'mine' raises KeyError in apply" in node.status()["alarms"]["machine"]
 

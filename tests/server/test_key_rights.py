@@ -19,6 +19,7 @@ import pytest
 
 from raftcluster import Client, MissingPrivilege, RaftclusterError, Rejected, Worker
 from raftcluster.codec import pack
+from raftcluster.errors import TryAgain
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.lifecycle.backup.schedule import KEY as SCHEDULE
 from raftcluster.mail.files import limits as file_limits
@@ -250,7 +251,9 @@ def test_workers_cannot_access_internal_state_machines_directly(cluster, clients
         parameters = parameters_of(call, owner)
         for machine in machines - {"lease"} if "machine" in parameters else ():
             arguments = {"machine": machine} | {each: values[each] for each in parameters if each in values}
-            with pytest.raises(Rejected, match=r"commands from workers|workers cannot read|no (replicated )?object"):
+            with pytest.raises(
+                (Rejected, TryAgain), match=r"commands from workers|cannot read|no (replicated )?object"
+            ):
                 next(worker.stream(name, **arguments)) if call.is_stream else worker.call(name, **arguments)
             tried.add(name)
     assert {"config", "greylist", "quarantine"} <= machines

@@ -77,7 +77,7 @@ def test_client_refuses_an_outdated_node(node, tmp_path, monkeypatch):
             with pytest.raises(Unavailable, match=r"before 2\.0.*to 2\.0 first, or stop .*restart the node"):
                 call()
         # The node is running, so `destroy --this-host` must neither wait for it to exit nor go on without it.
-        with pytest.raises(Unavailable, match=r"before 1\.0.*run this command again"):
+        with pytest.raises(Unavailable, match=r"before 2\.0.*run this command again"):
             host_teardown.call_if_running(tmp_path, lambda: client.teardown._destroy_this_host("", dry_run=True))
     assert node.config.keys() == []
 

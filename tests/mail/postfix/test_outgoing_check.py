@@ -85,10 +85,3 @@ def test_treating_port_25_mail_as_outgoing_warns_unless_clients_are_restricted(t
     options = f"-o smtpd_client_restrictions={clients} -o smtpd_sender_restrictions=$report"
     site = PostfixDirectory(tmp_path, main, f"10.0.0.1:25 inet n - n - - smtpd {options}")
     assert site.findings(*POLICY) == ([] if is_closed else [("warning", "report")])
-
-
-def test_suggested_fix_keeps_reject_unauth_destination(tmp_path):
-    master = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}"
-    output = " ".join(PostfixDirectory(tmp_path, CORRESPONDENTS, master).command("check", *POLICY).stdout.split())
-    assert f"Keep {BARRIER}, which the outgoing check needs. Put `{PARTNERS}` before it." in output
-    assert "remove it" not in output

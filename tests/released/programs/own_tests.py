@@ -22,6 +22,8 @@ _UPGRADE_STEPS: dict[str, list[tuple[str, str, str]]] = {
             'assert_not_enabled(lambda: new.pop("b"))',
             'assert_not_enabled(lambda: new.pop("b", new_value))',
         ),
+        ("tests/examples/test_watchdog.py", " Rejected\n", " Rejected, Unavailable\n"),
+        ("tests/examples/test_watchdog.py", "raises(Rejected):", "raises(Unavailable):"),
     ],
 }
 """The edits that the changelog's steps ask for, by release. Each has its file, the released text, and the new text."""
