@@ -84,7 +84,7 @@ def test_scheduled_job_runs_on_one_node_at_a_time_across_leader_changes(cluster:
             if node is None:
                 enough.wait(0.05)
                 continue
-            with suppress(LeaseHeld, Unavailable, OutcomeUnknown, Rejected), node.lease("scan", seconds=2) as lease:
+            with suppress(LeaseLost, Unavailable, OutcomeUnknown, Rejected), node.lease("scan", seconds=2) as lease:
                 token = lease.token
                 resource.begin(node.name, token)
                 try:

@@ -176,7 +176,7 @@ def _license_places(binaries: Collection[Path]) -> Iterator[tuple[str, Path, set
     """Yield each package's name, the file or folder that should have its license, and the names of its `binaries`."""
     prefix = Path(sys.base_prefix)
     names = {each.name for each in binaries}
-    yield "python", Path(os.__file__).with_name("LICENSE.txt"), {each for each in names if "python" in each}
+    yield PYTHON, Path(os.__file__).with_name("LICENSE.txt"), {each for each in names if "python" in each}
     if prefix != Path("/usr"):
         yield from ((each.name, each, set()) for each in prefix.glob("share/licenses/*"))
     for record in prefix.glob("conda-meta/*.json"):
