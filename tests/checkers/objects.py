@@ -15,6 +15,7 @@ from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from tests.checkers.linearizability import Undecided, search
@@ -276,16 +277,24 @@ MODELS: Final[Mapping[str, _Model]] = {"dict": DictModel(), "counter": CounterMo
 def violations(requests: Iterable[Sequence[Call]]) -> list[str]:
     """The findings in a history, given as the tries of each request id. A search that is given up is one of them.
 
-    All tries of an id are one step, between the first call and the first result, and have one result.
+    All tries of an id are one step, between the first call and the first result, and have one result. `FULL` is no
+    outcome: it is a step of its own, and the tries after it start anew.
     """
     found = []
     parts: dict[tuple[str, str], list[Call]] = defaultdict(list)
     for tries in requests:
-        first = min(tries, key=lambda each: each.ret)
-        if any(each.ret < math.inf and each.result != first.result for each in tries):
+        steps = parts[tries[0].request.kind, tries[0].request.part]
+        answered = sorted((each for each in tries if each.ret < math.inf), key=lambda each: each.ret)
+        refused = list(takewhile(lambda each: each.result == FULL, answered))
+        steps += [each._replace(call=min(each.call for each in tries)) for each in refused]
+        rest = [each for each in tries if not refused or each.call > refused[-1].call]
+        outcomes = answered[len(refused) :]
+        if any(each.result != outcomes[0].result or each not in rest for each in outcomes):
             found.append(f"one request id has several results: {tries}")
-        if first.ret < math.inf or first.request.method not in READS:
-            parts[first.request.kind, first.request.part].append(first._replace(call=min(each.call for each in tries)))
+        if rest:
+            first = min(rest, key=lambda each: each.ret)
+            if first.ret < math.inf or first.request.method not in READS:
+                steps.append(first._replace(call=min(each.call for each in rest)))
     for (kind, part), steps in parts.items():
         try:
             is_plain = kind == "queue" and _has_order_without_lost_puts(steps)

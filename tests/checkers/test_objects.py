@@ -98,6 +98,16 @@ def test_retries_of_a_request_count_as_one_operation_with_one_result():
     assert "several results" in found
 
 
+def test_full_queue_is_no_outcome_but_an_earlier_try_is_not_applied_afterwards():
+    other, put = (Request("queue", "", "put", [name, 0, 1]) for name in "xy")
+    take = Request("queue", "", "take", [60])
+    before = [[Call(0, 1, other, 1)], [Call(5, 6, Request("queue", "", "clear", []), None)]]
+    refused = [Call(2, math.inf, put), Call(3, 4, put, FULL)]
+    assert violations([*before, [*refused, Call(7, 8, put, 2), Call(9, 10, put, 2)]]) == []
+    assert violations([*before, refused, [Call(7, 8, take, ["y", 2, 1])]]) != []
+    assert "several results" in violations([*before, [Call(7, 8, put, 2), Call(9, 10, put, FULL)]])[0]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_checker_accepts_a_valid_concurrent_history(seed):
