@@ -116,7 +116,8 @@ class Namespace:
         """Return the scope inside a generic class or alias such as `Pair[int]`, where its type variables are bound."""
         origin = typing.get_origin(generic) or generic
         parameters = getattr(origin, "__parameters__", ())
-        variables = {each: (given, self) for each, given in zip(parameters, typing.get_args(generic), strict=False)}
+        given = zip(parameters, typing.get_args(generic), strict=False)
+        variables: dict[Any, tuple[Any, Self]] = {each: (argument, self) for each, argument in given}
         inner = replace(self, variables=variables)
         for each in parameters[len(variables) :]:
             if isinstance(each, TypeVar) and each.has_default():

@@ -79,7 +79,7 @@ def test_contributing_guide_example_refers_to_existing_code():
         assert end_of_entries((checkout.ROOT / file).read_text(), name) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_example_in_the_contributing_guide_passes_its_tests(copy):
     for file, name, added in additions():

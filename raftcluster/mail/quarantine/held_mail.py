@@ -259,7 +259,7 @@ class HeldMail:
         if client is None:
             source = "lmtp"
             received = _CLIENT.match(headers.get("received", ""))
-            helo, name, client = received.groups() if received else ("", "", "")
+            helo, name, client = map(str, received.groups()) if received else ("", "", "")
         for recipient in envelope.recipients:
             self._maillog.write(
                 "quarantine",
