@@ -278,7 +278,7 @@ def violations(requests: Iterable[Sequence[Call]]) -> list[str]:
     """The findings in a history, given as the tries of each request id. A search that is given up is one of them.
 
     All tries of an id are one step, between the first call and the first result, and have one result. `FULL` is no
-    outcome: it is a step of its own, and the tries after it start anew.
+    outcome: it is a step of its own, and the tries after it start over.
     """
     found = []
     parts: dict[tuple[str, str], list[Call]] = defaultdict(list)

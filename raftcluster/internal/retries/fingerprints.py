@@ -27,7 +27,7 @@ _OBJECT_FORMS: Final = range(3, 256)
 _NOT_THE_CHANGE: Final = frozenset(
     ["author", "reason", "deadline", "wait", "wait_s", "conditions", "expect_revision", "progress"]
 )
-"""The parameters that do not say what is changed: remarks, timeouts, and conditions that a retry reads anew."""
+"""The parameters that do not say what is changed: remarks, timeouts, and conditions that a retry reads again."""
 _signature_of: Final = cache(inspect.signature)
 
 

@@ -75,7 +75,7 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
     change than the first attempt, it is not applied, and raises `Rejected` with the code `id-reused`. The author, the
     reason, conditions and timeouts may differ, but no argument of an object's command. A retry may read what it likes.
 
-    An error that means "try again later" is no outcome, so the retry runs anew. That applies to `Unavailable`,
+    An error that means "try again later" is no outcome, so the retry runs again. That applies to `Unavailable`,
     `Refusal`, `RateExceeded`, `QueueFull` and their subclasses, but not to a bug in a command (`machine-failed`).
 
     The block covers the tasks and threads that inherit its context, as those of `asyncio.gather` and

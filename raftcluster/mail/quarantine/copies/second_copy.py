@@ -170,7 +170,7 @@ class _Sender:
             if is_blocked or self._closed.is_set():
                 return None
             if not self._unfinished:
-                # A member that has hung gets only a moment. On a quiet host, each hold would otherwise notice it anew.
+                # A member that has hung gets only a moment. On a quiet host, each hold would otherwise notice it again.
                 self._progress_at = time.monotonic() - (SILENCE_SECONDS - HEDGE_SECONDS if self._has_hung else 0.0)
             transfer = self._threads.submit(self._transfer, message)
             self._unfinished.add(transfer)
