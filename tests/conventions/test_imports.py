@@ -46,9 +46,9 @@ STATE_MACHINES = {
 """Each state machine, with its package. Its results must be equal on every node, so it is pure, and so is all that it
 uses of its package."""
 
-CONTRACTS = tomllib.loads((checkout.ROOT / "importlinter.toml").read_text())["tool"]["importlinter"]["contracts"]
+CONTRACTS = tomllib.loads((checkout.ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
 (OWNED,) = (each["forbidden_modules"] for each in CONTRACTS if each.get("source_modules") == ["raftcluster"])
-"""The packages that importlinter.toml gives an owner."""
+"""The packages that pyproject.toml gives an owner."""
 HOOKS = {f"raftcluster.internal.pyinstaller_hooks.hook-{package}" for package in ("raftcluster", "raftcluster.cli")}
 """PyInstaller reads these files. They are not in a package, so import-linter does not see them."""
 ADAPTER = "raftcluster.consensus.pysyncobj_adapter"
@@ -121,7 +121,7 @@ def packages_without_owner(library: Library) -> Iterator[str]:
     for module, targets in library.imports.items():
         known = {"__future__", "PyInstaller"} if module in HOOKS else {"raftcluster", *OWNED, *sys.stdlib_module_names}
         for package in {target.partition(".")[0] for target in targets} - known:
-            yield f"{module} imports {package}, which has no owner in importlinter.toml"
+            yield f"{module} imports {package}, which has no owner in pyproject.toml"
 
 
 def hidden_imports(library: Library) -> Iterator[str]:
