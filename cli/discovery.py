@@ -182,7 +182,7 @@ def preflight(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     the cluster port, for which each host listens on it briefly. Changes nothing.
 
     Prints one result per host and check, and a remedy for each failure. The exit code is 16 if a check fails.
-    A host that already has a node cannot become one, and so fails. Check members with `status` instead.
+    A host that has other members fails, so check those with `status`. A standalone node passes.
     """
     report = raftcluster.examine(wanted, **how)
     output.result(report.as_dict(), lambda _: _show_report(report))

@@ -247,7 +247,7 @@ class FrameError(Refusal):
 
 
 class PushFailed(RaftclusterError):
-    """A step of `push` or `setup` failed on a host. Running the command again continues where it stopped."""
+    """A command failed on a host. Running `push` or `setup` again continues where it stopped."""
 
     code = "push-failed"
     exit_code = 17

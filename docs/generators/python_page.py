@@ -222,11 +222,11 @@ AREAS = (
     Area(
         page="installation",
         title="Installation over SSH",
-        purpose="Use these names to install, upgrade and remove raftcluster on other hosts.",
+        purpose="Use these names to install, upgrade and remove raftcluster or your product on other hosts.",
         guide="[the guide to setting up hosts](../../cluster/forming.md#over-ssh)",
         names="""
             setup install upgrade uninstall artefact installed_artefact Artefact Way Pushed PushFailed Login HostKey
-            Report ChecksFailed
+            Report ChecksFailed ssh
         """,
     ),
     Area(

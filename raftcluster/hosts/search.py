@@ -143,7 +143,8 @@ def examine(
     """Run the preflight checks, which look for problems that would prevent hosts from becoming nodes.
 
     The arguments are the same as for `browse`. Each host briefly listens on the cluster port, so that the others can
-    try to connect. Changes nothing. May be called from any thread, and blocks on SSH.
+    try to connect. A standalone node in `directory`, which has no other member, is no obstacle. Changes nothing. May be
+    called from any thread, and blocks on SSH.
 
     Returns:
         The result of each check on each host, with a remedy for each failed check. Unresolvable names and mixed realms

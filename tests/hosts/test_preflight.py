@@ -150,6 +150,13 @@ def test_suitable_host_passes_preflight() -> None:
             "-C /d destroy --keep-software",
         ),
         (Check.INSTALLED, {"node": '{"cluster": "lab"}'}, "the cluster lab", "raftcluster -C /d status"),
+        (
+            Check.INSTALLED,
+            {"node": '{"cluster": "lab"}', "trust": '{"peers": {"n2": {}}}'},
+            "the cluster lab",
+            "status",
+        ),
+        (Check.INSTALLED, {"node": '{"product": "q/1"}', "trust": '{"peers": {}}'}, "q/1, not p", "product="),
         (Check.INSTALLED, {"directory": "yes"}, "is partly initialized, but contains no node", "mv /d /d.old"),
         (Check.TOOLS, {"lacks": "useradd\nflock", "commands": "apk"}, "useradd, flock", "apk add shadow util-linux"),
         (Check.TOOLS, {"lacks": "tar", "commands": "dnf"}, "tar", "dnf install -y tar"),
@@ -328,6 +335,40 @@ def test_port_taken_on_loopback_fails_only_the_check_of_its_own_host(foreign: in
     report = examine(checked, lambda each: shells[each.name], None, login=Login(), directory="/d")
     failed = [(each.host, each.said) for each in report.failed if each.check in (Check.INWARD, Check.OUTWARD)]
     assert failed == [("127.0.0.2", f"a program is already listening on TCP port {foreign}")]
+
+
+def standalone(port: int, cluster_id: str, product: str = "p/1") -> dict[str, str]:
+    """Return the facts of a host whose node has no other member, and listens on loopback."""
+    node = {"cluster_id": cluster_id, "product": product, "listen": ["127.0.0.1", port]}
+    facts = {"now": f"{time.time():.9f}", "commands": WITH_PERL, "machine": cluster_id, "directory": "yes"}
+    return FIT | facts | {"node": json.dumps(node), "trust": '{"peers": {}}'}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_on_cluster_port", [False, True])
+def test_standalone_hosts_pass_when_one_of_them_asks(
+    foreign: int, is_on_cluster_port: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both nodes hold 127.0.0.1:`foreign`, and so refuse connections to that port at the hosts' other addresses."""
+    monkeypatch.setattr(checks.sockets, "source", lambda address: "127.0.0.3")
+    own_port, port = (foreign, foreign) if is_on_cluster_port else free_ports(2)
+    here = query(ScriptedShell("here", standalone(foreign, "c1")), "/d")
+    shell = LocalPorts("127.0.0.2", standalone(foreign, "c2"))
+    checked = check(
+        [candidate("127.0.0.2", "127.0.0.2", port=port)], lambda each: shell, here, directory="/d", product=""
+    )
+    report = examine(checked, lambda each: shell, here, login=Login(), directory="/d", port=own_port)
+    assert (checked.problems, report.failed) == ((), ())
+    expected = Outcome.UNKNOWN if is_on_cluster_port else Outcome.PASSED
+    assert [row(report, each, "127.0.0.2").outcome for each in (Check.INWARD, Check.OUTWARD)] == [expected] * 2
+
+
+@pytest.mark.slow
+def test_standalone_host_fails_if_another_program_has_the_cluster_port(foreign: int) -> None:
+    shell = LocalPorts("mx1", standalone(foreign + 1, "c2"))
+    checked = check([candidate("mx1", port=foreign)], lambda each: shell, None, directory="/d", product="p")
+    report = examine(checked, lambda each: shell, None, login=Login(), directory="/d")
+    assert [each.check for each in report.failed] == [Check.INWARD]
 
 
 class LocalPorts(ScriptedShell):

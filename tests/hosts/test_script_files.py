@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -32,3 +34,12 @@ def test_missing_placeholder_value_raises_key_error() -> None:
 
 def test_placeholder_value_is_inserted_literally() -> None:
     assert r"[ -p /run/@USER@\1 ]" in read_script("askpass.sh", PIPE=r"/run/@USER@\1")
+
+
+def test_interrupted_copy_leaves_the_old_file_and_nothing_else(tmp_path: Path) -> None:
+    target = tmp_path / "file"
+    target.write_text("old")
+    command = ["sh", "-c", read_script("put.sh"), "sh", str(tmp_path), "file", "6", "644"]
+    done = subprocess.run(command, input=base64.encodebytes(b"new"), capture_output=True)
+    assert (done.returncode, done.stderr) == (1, b"the received file is incomplete\n")
+    assert {each.name: each.read_text() for each in tmp_path.iterdir()} == {"file": "old"}

@@ -19,6 +19,7 @@ from raftcluster.hosts.remote.facts import STANDALONE, HostFacts, query
 from raftcluster.hosts.remote.shell import Shell
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.host import PRODUCT
 
 WORKERS: Final = 16
 
@@ -75,6 +76,8 @@ class Checked:
     """Remarks by provider name."""
     mixed: MixedRealms | None = None
     """The error to report if the hosts are in different realms. `browse` raises it instead of setting this field."""
+    product: str = PRODUCT
+    """The product that the hosts are to run: that of this host's node, or else the one that the caller named."""
 
     @property
     def problems(self) -> tuple[tuple[str, str], ...]:
@@ -135,13 +138,13 @@ def check(
         raise mixed
     shared = None if mixed is not None else next((each.realm for each in hosts if each.realm is not None), None)
     clock = _median_clock(hosts)
+    product = str(cluster.get("product")) if cluster else product
     return Checked(
-        tuple(
-            _with_problems(replace(each, clock_off=_clock_off(each.facts, clock)), cluster, product) for each in hosts
-        ),
+        tuple(_with_problems(replace(each, clock_off=_clock_off(each.facts, clock)), product) for each in hosts),
         own or shared or realm or STANDALONE,
         tuple((name, "a member of the cluster") for name in members),
         mixed=mixed,
+        product=product,
     )
 
 
@@ -231,11 +234,16 @@ def _clock_off(facts: HostFacts | None, clock: float) -> float | None:
     return max(least, 0.0) or min(most, 0.0)
 
 
-def _with_problems(host: CheckedHost, cluster: Mapping[str, Any] | None, product: str) -> CheckedHost:
-    """Return a copy of `host` with the problems that prevent it from joining a cluster.
+def product_mismatch(node: Mapping[str, Any], product: str) -> str:
+    """Return the problem if the node with this node.json runs another product, and otherwise ""."""
+    theirs = str(node.get("product", ""))
+    return (
+        "" if theirs.partition("/")[0] == product.partition("/")[0] else f"it runs the product {theirs}, not {product}"
+    )
 
-    `cluster` is the local node's node.json, or None if a new cluster is to be created.
-    """
+
+def _with_problems(host: CheckedHost, product: str) -> CheckedHost:
+    """Return a copy of `host` with the problems that prevent it from joining a cluster of `product`."""
     if host.facts is None:
         return host
     facts = host.facts
@@ -245,13 +253,12 @@ def _with_problems(host: CheckedHost, cluster: Mapping[str, Any] | None, product
     if host.clock_off is not None and abs(host.clock_off) > limits.CLOCK_ALARM_SECONDS:
         found.append(f"its clock is {host.clock_off:+.1f} s off")
     if facts.node is not None:
-        theirs = str(facts.node.get("product", ""))
-        ours = str(cluster.get("product")) if cluster else product
-        found.append(
-            f"it belongs to the cluster {facts.node.get('cluster', '?')} ({facts.node.get('cluster_id', '?')})"
-        )
-        if theirs.partition("/")[0] != ours.partition("/")[0]:
-            found.append(f"it runs the product {theirs}, not {ours}")
+        if not facts.is_standalone:
+            found.append(
+                f"it belongs to the cluster {facts.node.get('cluster', '?')} ({facts.node.get('cluster_id', '?')})"
+            )
+        if mismatch := product_mismatch(facts.node, product):
+            found.append(mismatch)
     elif host.candidate.cluster is Reach.OPEN:
         found.append(f"something is already listening on its port {host.candidate.port}")
     return replace(host, problems=tuple(found))

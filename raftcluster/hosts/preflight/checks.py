@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from raftcluster.errors import ChecksFailed
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Reach
-from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
+from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost, product_mismatch
 from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.table import is_node_table
@@ -141,7 +141,7 @@ def examine(
     """
     ports = connect_all(_port_hosts(checked.hosts, shell, here, port))
     ports = _excusing_leftover_tables(ports, checked.hosts)
-    ports = _excusing_taken_ports(ports, checked.hosts)
+    ports = _excusing_taken_ports(ports, checked.hosts, here)
     with ThreadPool(WORKERS, "raftcluster-preflight") as pool:
         keys = list(pool.map(lambda each: _presented_keys(each, login), checked.hosts))
     own = {each.name: list(host_findings(each, directory, checked)) for each in checked.hosts}
@@ -244,7 +244,7 @@ def host_findings(host: CheckedHost, directory: str, checked: Checked) -> Iterat
         return
     yield Check.PRIVILEGE, _privilege(facts)
     yield Check.REALM, _realm(host, facts, checked)
-    yield Check.INSTALLED, _installed(facts, directory)
+    yield Check.INSTALLED, _installed(facts, directory, checked.product)
     yield Check.TOOLS, _tools(facts)
     yield Check.DISK, _disk(facts, directory)
     yield Check.CLOCK, _clock(facts, host.clock_off)
@@ -269,7 +269,11 @@ def _realm(host: CheckedHost, facts: HostFacts, checked: Checked) -> Finding:
     return _passed(host.realm)
 
 
-def _installed(facts: HostFacts, directory: str) -> Finding:
+def _installed(facts: HostFacts, directory: str, product: str) -> Finding:
+    if facts.node is not None and facts.is_standalone:
+        if mismatch := product_mismatch(facts.node, product):
+            return _failed(mismatch, "leave the host out, or name its product in the call of examine: product=")
+        return _passed("a standalone node, which can join with its data")
     if facts.node is not None:
         text = f"a node of the cluster {facts.node.get('cluster', '?')} ({facts.node.get('cluster_id', '?')})"
         program = shlex.join(["raftcluster", "-C", str(directory)])
@@ -390,18 +394,30 @@ def _excusing_leftover_tables(ports: PortResults, hosts: Sequence[CheckedHost]) 
     return replace(ports, reached=reached, closed=ports.closed | closed)
 
 
-def _excusing_taken_ports(ports: PortResults, hosts: Sequence[CheckedHost]) -> PortResults:
-    """Return `ports` with the connections to a host whose port another program holds counted as untried.
+def _excusing_taken_ports(ports: PortResults, hosts: Sequence[CheckedHost], here: HostFacts | None) -> PortResults:
+    """Return `ports` with the connections to a port that anything but a cluster's member holds counted as untried.
 
-    That program may listen only on loopback, or have firewall rules of its own, so a failed connection says nothing
-    about the network. The host's own check reports the port.
+    A standalone node or another program may listen only on loopback, or have firewall rules of its own, so a failed
+    connection says nothing about the network. The host's own check reports another program.
     """
-    closed = {host.name: "its port is in use" for host in hosts if host.name in ports.taken and host.node is None}
+    facts = ({here.host: here} if here is not None else {}) | {host.name: host.facts for host in hosts}
+    closed = {name: "its port is in use" for name in ports.taken if not _is_member(facts.get(name))}
     reached = {
         (caller, target): Reach.UNTRIED if target in closed and reach in (Reach.REFUSED, Reach.SILENT) else reach
         for (caller, target), reach in ports.reached.items()
     }
     return replace(ports, reached=reached, closed=ports.closed | closed)
+
+
+def _is_member(facts: HostFacts | None) -> bool:
+    """Return whether the host has a node that shares its cluster with others."""
+    return facts is not None and facts.node is not None and not facts.is_standalone
+
+
+def _node_port(facts: HostFacts | None) -> int | None:
+    """Return the port on which the host's node listens, or None if it has no node."""
+    listen = facts.node.get("listen") if facts is not None and facts.node is not None else None
+    return listen[1] if isinstance(listen, list) and len(listen) == 2 else None
 
 
 def _install(facts: HostFacts, packages: str) -> str:
@@ -427,13 +443,14 @@ def _port_hosts(
     is_among_them = here is not None and any(each.facts and each.facts.identity == here.identity for each in hosts)
     node = here.node if here is not None else None
     if able and node is not None and own not in names and not is_among_them:
-        listen = node.get("listen")
+        # A standalone node moves to the cluster port when it forms a cluster.
+        own_port = (_node_port(here) or port) if _is_member(here) else port
         found.append(
             PortHost(
                 own,
                 LocalShell(),
                 sys.executable,
-                int(listen[1]) if isinstance(listen, list) and len(listen) == 2 else port,
+                own_port,
                 {name: sockets.source(candidate.addresses[0]) for name, candidate, _ in able},
                 "this cluster's firewall lets it in once it is invited" if node.get("firewall") else "",
             )
@@ -462,7 +479,7 @@ def _port_findings(
         return untried, untried
     if error := ports.errors.get(name):
         first = _failed(error, f"ss -ltnp 'sport = :{port}'")
-    elif name in ports.taken and host.node is None:
+    elif name in ports.taken and _node_port(host.facts) != port:
         remedy = f"ss -ltnp 'sport = :{port}' shows it; stop it, or use another port: {name}:PORT"
         # This may be a node with another data directory, such as one that is embedded in a product.
         first = _failed(f"a program is already listening on TCP port {port}", remedy)

@@ -88,6 +88,8 @@ class HostFacts:
     """The options with which the file system of `place` is mounted."""
     glibc: int | None = None
     """The minor version of glibc, such as 36 for 2.36."""
+    is_standalone: bool = False
+    """Whether the host has a node whose cluster has no other member. Such a node can join with its data."""
 
     @property
     def identity(self) -> tuple[str, str, str]:
@@ -167,6 +169,7 @@ def parse(text: str, began: float, ended: float) -> HostFacts | None:
         read_only="ro" in mount_options,
         mount_options=mount_options,
         node=_object(value("node")),
+        is_standalone=bool(value("node")) and (_object(value("trust")) or {}).get("peers") == {},
         directory=value("directory"),
         version=value("version"),
         realm=_realm(value("realmd"), value("keytab")),

@@ -123,8 +123,10 @@ class Sudo:
         # -k makes sudo always read the password, even if it has cached credentials.
         access = ["sudo", "-k", "-S", "-p", "", "--"], f"{self._password}\n"
         result = CommandResult(1, "", "there is no sudo")
-        if kind == "password":
+        if kind == "password" and self._password:
             result = self._shell.run([*access[0], "true"], access[1])
+        elif kind == "password":  # An empty password would count as a failed attempt, which can lock the account.
+            result = CommandResult(1, "", "sudo asks for a password")
         if result.status != 0:
             raise MissingPrivilege(
                 f"{self.host}: the account cannot become root: {result.complaint}",

@@ -41,6 +41,7 @@ awk -v place="$place" '{ gsub(/\\040/, " ", $2); n = length($2); m = ($2 == "/")
     if (index(place "/", m) == 1 && n >= best) { best = n; found = $4 } } END { print found }' \
     /proc/mounts 2>/dev/null | tell mount
 $as_root dd if="$DIR/node.json" iflag=nofollow,nonblock bs=64k count=16 2>/dev/null | tell node
+$as_root dd if="$DIR/certificates/trust.json" iflag=nofollow,nonblock bs=64k count=16 2>/dev/null | tell trust
 if $as_root test -e "$DIR/VERSION" 2>/dev/null; then echo yes
 elif [ -e "$DIR" ] && [ "$(id -u)" != 0 ] && [ -z "$as_root" ]; then echo unknown; fi | tell directory
 for each in /opt/raftcluster/bin/raftcluster "$(command -v raftcluster)"; do

@@ -1,0 +1,117 @@
+"""`raftcluster.ssh` at a real sshd: host keys, passwords, sudo, files, and `examine` after a product's installation."""
+
+from __future__ import annotations
+
+import sys
+import textwrap
+from collections.abc import Iterator
+
+import pytest
+
+from tests.e2e.daemons import ssh
+from tests.e2e.site import KEYS, PASSWORD, USER, SshSite, bare
+
+PRELUDE = f"""
+import hashlib, logging, os
+from dataclasses import replace
+from pathlib import Path
+import raftcluster
+
+logging.basicConfig(level=logging.DEBUG)
+password = input()
+by_password = raftcluster.Login("{USER}", known_hosts=Path("{KEYS}/known_hosts"))
+as_root = replace(by_password, user="root", identity=Path("{KEYS}/id"))
+
+def failure(call, *arguments, **options):
+    try:
+        call(*arguments, **options)
+    except raftcluster.RaftclusterError as error:
+        return f"{{type(error).__name__}}: {{error.message}}"
+    raise AssertionError("it did not fail")
+
+def log_in(*arguments, **options):
+    with raftcluster.ssh(*arguments, **options):
+        pass
+"""
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshSite]:
+    with bare(tmp_path_factory.mktemp("connection"), 1, 1) as found:
+        yield found
+
+
+def run(site: SshSite, program: str) -> None:
+    """Run a program with assertions on the administrator's host."""
+    done = site.admin.run(sys.executable, "-c", PRELUDE + textwrap.dedent(program), stdin=PASSWORD)
+    assert done.returncode == 0, done.stderr
+    assert PASSWORD not in done.stdout + done.stderr
+
+
+def test_files_and_commands_work_with_a_password_and_sudo(site: SshSite) -> None:
+    run(
+        site,
+        f"""
+        content = os.urandom(3_000_000)
+        Path("/root/a file").write_bytes(content)
+        os.chmod("/root/a file", 0o640)
+        with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+            copy = host.put("/root/a file")
+            assert copy == "/home/{USER}/a file"
+            assert host.run(["sha256sum", copy]).stdout.split()[0] == hashlib.sha256(content).hexdigest()
+            assert "Permission denied" in failure(host.put, "/root/a file", "/etc/gateway")
+            assert host.put("/root/a file", "/etc/gateway", root=True) == "/etc/gateway"
+            assert host.run(["stat", "-c", "%U %a", copy, "/etc/gateway"]).stdout == "{USER} 640\\nroot 640\\n"
+            assert host.run("id -un; cat", root=True, stdin="input").stdout == "root\\ninput"
+            assert password not in host.run("cat /proc/[0-9]*/cmdline /proc/*/environ", root=True, check=False).stdout
+            assert failure(host.run, "echo broken >&2; exit 3") == "PushFailed: mx1.test: broken"
+            assert host.run("exit 3", check=False).returncode == 3
+            assert failure(host.put, "/root/none").startswith("Refusal: none cannot be read")
+            assert failure(host.put, "/root").startswith("Refusal: root cannot be read")
+            assert failure(host.run, []).startswith("Rejected")
+        """,
+    )
+
+
+def test_root_needs_the_password_that_sudo_asks_for(site: SshSite) -> None:
+    site.machines[0].write(f"/home/{USER}/.ssh/authorized_keys", (site.folder / "id.pub").read_text(), "644")
+    run(
+        site,
+        f"""
+        with raftcluster.ssh("{USER}@mx1.test", as_root) as host:
+            assert host.run(["id", "-un"]).stdout == "{USER}\\n"
+            assert failure(host.run, "true", root=True).endswith("cannot become root: sudo asks for a password")
+        """,
+    )
+
+
+def test_unknown_key_needs_acceptance_and_a_changed_key_is_refused(site: SshSite) -> None:
+    site.admin.write("/root/changed", f"mx1.test {ssh.key(site.folder / 'other')}")
+    run(
+        site,
+        """
+        first_contact = replace(as_root, known_hosts=Path("/root/new"))
+        assert "Host key verification failed" in failure(log_in, "mx1.test", first_contact)
+        log_in("mx1.test", first_contact, accept=lambda host, keys: keys)
+        changed = replace(as_root, known_hosts=Path("/root/changed"))
+        assert "HAS CHANGED" in failure(log_in, "mx1.test", changed, accept=lambda host, keys: keys)
+        """,
+    )
+    assert site.admin.output_of("cat", "/root/new") == ssh.known(site.keys)
+
+
+def test_examine_accepts_standalone_hosts_of_a_product(site: SshSite) -> None:
+    init = (
+        "import raftcluster; "
+        "raftcluster.init('/var/lib/gateway', cluster='g', node='mx', listen='127.0.0.1:9776', product='gateway/1')"
+    )
+    for machine in (site.machines[0], site.admin):
+        machine.output_of(sys.executable, "-c", init)
+    run(
+        site,
+        """
+        report = raftcluster.examine(["mx1.test"], login=as_root, directory="/var/lib/gateway")
+        outcomes = {row.check.name: row.outcome for row in report.rows}
+        assert [outcomes[name] for name in ("INSTALLED", "INWARD", "OUTWARD")] == ["passed"] * 3, report.rows
+        """,
+    )
