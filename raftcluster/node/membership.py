@@ -210,9 +210,9 @@ class NodeMembership:
         """
         me = self._facts["node_id"]
         standings = self._inquiry.standings()
-        # A member that slept through a renewal will catch up. One that took part in it must have been rolled back.
-        awake = {peer for peer, member in view.live().items() if not member.asleep_since}
-        for peer in self.reconciler.other_chains() & awake:
+        # A member that missed a renewal will catch up. One that took part in it must have been rolled back.
+        current = {peer for peer, member in view.live().items() if not member.asleep_since}
+        for peer in self.reconciler.other_chains() & current:
             if standings.get(peer) is MemberStanding.OUTSIDE:
                 standings[peer] = MemberStanding.FORKED
         for peer in self._admission.with_unknown_key():

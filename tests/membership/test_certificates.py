@@ -20,7 +20,7 @@ from raftcluster.membership.certs import verify
 from raftcluster.membership.joining.join import Joined, Offer, import_bundle, join, write_bundle, write_request
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.generations import (
-    MAX_ASLEEP_MS,
+    MAX_OUTDATED_MS,
     RETIRE_TIMEOUT_MS,
     SWITCH_TIMEOUT_MS,
     TRUST_TIMEOUT_MS,
@@ -125,7 +125,7 @@ def test_node_that_missed_three_rotations_is_readmitted_without_a_token(cluster:
 def test_node_down_too_long_reports_that_it_needs_a_new_invitation(cluster: MembershipCluster) -> None:
     path = stop_last_node(cluster)
     rotate_and_wait(cluster, exclude=["mx3.example.org"])
-    cluster.engine.now += MAX_ASLEEP_MS + 1
+    cluster.engine.now += MAX_OUTDATED_MS + 1
     node = restart_node(cluster, path)
     eventually(lambda: "slept-too-long" in node.reconciler.alarms(), SECONDS, "it says so")
     assert "invite it again" in node.reconciler.alarms()["slept-too-long"]
@@ -185,18 +185,18 @@ def test_removed_nodes_shut_down_even_if_connected_to_each_other(cluster: Member
         join_host(cluster, cluster.members.invite(f"mx{number}.example.org"), number)
         cluster.add(cluster.folder / f"mx{number}").start()
         eventually(settled(cluster, number - 1), SECONDS, f"{number} voters")
-    sleepers = []
+    absent = []
     for _ in range(2):
-        sleepers.append(MembershipNode(stop_last_node(cluster), cluster.engine))
-        sleepers[-1].host.freeze(lambda: False)
+        absent.append(MembershipNode(stop_last_node(cluster), cluster.engine))
+        absent[-1].host.freeze(lambda: False)
     for number in (4, 5):
         cluster.members.remove(f"mx{number}.example.org")
     eventually(lambda: cluster.certs.show().generation > 4 and cluster.view().pending is None, SECONDS)
-    cluster.nodes += sleepers
-    for node in sleepers:
+    cluster.nodes += absent
+    for node in absent:
         node.start()
-    eventually(lambda: all(node.ups for node in sleepers), SECONDS, "they have a link to each other")
-    for node in sleepers:
+    eventually(lambda: all(node.ups for node in absent), SECONDS, "they have a link to each other")
+    for node in absent:
         assert node.removed.wait(SECONDS), "it knows, and stops"
 
 

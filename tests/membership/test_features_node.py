@@ -111,13 +111,13 @@ def test_upgrade_is_advised_only_for_another_version_while_a_member_is_down(tmp_
 @pytest.mark.slow
 def test_node_stops_on_receiving_a_snapshot_with_an_unsupported_feature(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
-        sleeper = next(number for number in cluster.nodes if number != cluster.leader())
-        others = [number for number in cluster.nodes if number != sleeper]
-        cluster.stop(sleeper)
-        cluster.start(sleeper, features=[FEATURE])
-        eventually(lambda: [each.name for each in requested_features(cluster.nodes[sleeper])] == [FEATURE])
-        last = cluster.nodes[sleeper].status()["last_index"]
-        cluster.stop(sleeper)
+        absent = next(number for number in cluster.nodes if number != cluster.leader())
+        others = [number for number in cluster.nodes if number != absent]
+        cluster.stop(absent)
+        cluster.start(absent, features=[FEATURE])
+        eventually(lambda: [each.name for each in requested_features(cluster.nodes[absent])] == [FEATURE])
+        last = cluster.nodes[absent].status()["last_index"]
+        cluster.stop(absent)
         for number in others:
             cluster.stop(number)
             cluster.start(number, features=[FEATURE])
@@ -127,8 +127,8 @@ def test_node_stops_on_receiving_a_snapshot_with_an_unsupported_feature(tmp_path
             writer.config.set(f"away/{number % 50}", number, deadline=SECONDS)
         states = [node.status for node in cluster.nodes.values()]
         eventually(lambda: all(s["last_index"] - s["log_entries"] > last for s in (each() for each in states)))
-        node = cluster.start(sleeper, ready_seconds=0)
+        node = cluster.start(absent, ready_seconds=0)
         assert isinstance(eventually(lambda: node.failure, SECONDS, "it stops"), DataVersion)
-        cluster.stop(sleeper)
+        cluster.stop(absent)
         with pytest.raises(DataVersion, match=FEATURE):
-            Node.open(cluster.path(sleeper))
+            Node.open(cluster.path(absent))

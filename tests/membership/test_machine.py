@@ -12,7 +12,7 @@ from raftcluster.membership.state.records import SCHEMA
 from raftcluster.membership.state.tables import MAX_INVITATIONS, MAX_OLD_GENERATIONS, ClusterTables
 from raftcluster.membership.trust.generations import (
     COLLECT_TIMEOUT_MS,
-    MAX_ASLEEP_MS,
+    MAX_OUTDATED_MS,
     RETIRE_TIMEOUT_MS,
     expected_manifest,
 )
@@ -477,10 +477,10 @@ def test_timed_out_certificate_rotation_aborts_or_skips_unresponsive_members() -
     assert log.pending().excluded == ["n3"]
     assert log.refused("csr", 5, "n3", b"late") == "no-part"
     complete_generation(log, 5)
-    asleep = log.view.members["n3"]
-    assert asleep.role == "learner"
-    assert asleep.asleep_since == log.time
-    assert asleep.pins == [pin(3, "n3")]
+    outdated = log.view.members["n3"]
+    assert outdated.role == "learner"
+    assert outdated.asleep_since == log.time
+    assert outdated.pins == [pin(3, "n3")]
     assert list(log.head().voters) == ["n1", "n2"], "then it is no voter either"
 
 
@@ -523,7 +523,7 @@ def test_rotation_can_exclude_a_member_explicitly() -> None:
     complete_generation(log, 4)
     assert log.view.members["n3"].asleep_since == log.time
     log.apply("rotate", "y", [], True)
-    assert log.pending().members == ["n1", "n2"], "who is asleep is not waited for"
+    assert log.pending().members == ["n1", "n2"], "a member with an outdated certificate is not waited for"
 
 
 def test_rotation_fails_when_one_of_two_voters_is_down() -> None:
@@ -568,7 +568,7 @@ def test_readmission_is_refused_after_the_maximum_downtime() -> None:
     log = three_voters()
     log.apply("rotate", "x", ["n3"], True)
     complete_generation(log, 4)
-    log.time += MAX_ASLEEP_MS + 1
+    log.time += MAX_OUTDATED_MS + 1
     assert log.refused("return", "x", "n3", pin(3, "n3"), b"csr") == "slept-too-long"
     with pytest.raises(Rejected, match="invite it again"):
         log.apply("return", "x", "n3", pin(3, "n3"), b"csr")
@@ -626,7 +626,7 @@ def test_pruning_old_certificate_rotations_preserves_the_trust_chain() -> None:
     kept = ClusterTables(log.rows).generations()
     assert len(kept) <= MAX_OLD_GENERATIONS + 1
     assert kept[-1].number == 2 * MAX_OLD_GENERATIONS + 1
-    assert len(ClusterTables(log.rows).links()) == 2 * MAX_OLD_GENERATIONS + 1, "a node that slept follows the chain"
+    assert len(ClusterTables(log.rows).links()) == 2 * MAX_OLD_GENERATIONS + 1, "a node that was down follows the chain"
 
 
 def test_node_removed_while_joining_is_excluded_from_certificate_rotation() -> None:

@@ -129,7 +129,7 @@ def test_sole_voter_can_swap_roles_with_an_observer(tmp_path: Path, monkeypatch:
 
 
 def is_up_to_date(node: Node, generation: int) -> bool:
-    """Return whether the observer is awake with this generation, and has a standing request for an unused key.
+    """Return whether the observer presents this generation, and has a standing request for an unused key.
 
     This reads only the tables. The keystore is for one thread at a time, and the node is deleting its old keys.
     """

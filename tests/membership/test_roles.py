@@ -10,7 +10,7 @@ from raftcluster.membership.changes import roles
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.machine import ClusterMachine
-from raftcluster.membership.trust.generations import MAX_ASLEEP_MS
+from raftcluster.membership.trust.generations import MAX_OUTDATED_MS
 from tests.support.certificate_simulator import join, joined_by, three_voters
 from tests.support.cluster_log import Log, pin
 
@@ -153,7 +153,7 @@ def test_readmitted_observer_remains_an_observer() -> None:
 def test_observer_certificate_is_not_renewed_after_a_long_absence() -> None:
     log = with_observer()
     last = renew(log)
-    log.time += MAX_ASLEEP_MS + 1
+    log.time += MAX_OUTDATED_MS + 1
     renew(log)
     assert log.view.members["n4"].generation == last
     assert log.refused("return", "x", "n4", pin(last, "n4"), b"back") == "slept-too-long"

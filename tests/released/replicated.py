@@ -67,7 +67,10 @@ ON_STREAMS = {
     "stream kind quarantine-copy": "It does not announce the kind, and so is polled on the kind `quarantine`."
 }
 """Additions to streams that need no feature -> what a released node does with each."""
-RENAMED = {"membership.state.audit_trail.MAX_ENTRIES": "HISTORY_REVISIONS"}
+RENAMED = {
+    "membership.state.audit_trail.MAX_ENTRIES": "HISTORY_REVISIONS",
+    "membership.trust.generations.MAX_ASLEEP_MS": "MAX_OUTDATED_MS",
+}
 """A constant as a release has recorded it -> its present name, without module and leading underscore."""
 NEVER_STORED = {
     "greylist.machine.batch._TABLES",

@@ -350,5 +350,5 @@ class Membership:
         for name in view.observers():
             if view.standing.get(name) != self.reconcilers[name].unused_spare():
                 return f"{name} has no standing request for a new key"
-        asleep = [each.name for each in live.values() if each.asleep_since or each.role == "learner"]
-        return f"{asleep} do not vote" if asleep else ""
+        without_vote = [each.name for each in live.values() if each.asleep_since or each.role == "learner"]
+        return f"{without_vote} do not vote" if without_vote else ""

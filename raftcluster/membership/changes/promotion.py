@@ -44,7 +44,7 @@ def wanted_voters(named: Mapping[str, bytes], live: Iterable[Member], candidate:
     """Return the voters that the chain should name, each with the fingerprint of its key.
 
     They are the voters already `named`, any new voters, and `candidate`, a learner that is about to be promoted. A
-    member that is asleep or has no key yet is not added.
+    member that has an outdated certificate, or no key yet, is not added.
     """
     wanted = {}
     for member in live:
@@ -59,7 +59,7 @@ def wanted_voters(named: Mapping[str, bytes], live: Iterable[Member], candidate:
 def is_chain_behind(view: ClusterView, voters: Collection[str]) -> bool:
     """Return True if the manifest chain does not list one of the Raft engine's `voters` yet.
 
-    Voters that are asleep, meaning that they missed a certificate generation, are ignored.
+    Voters that have an outdated certificate are ignored.
     """
     unnamed = set(voters) - set(view.chain_voters())
     return any(member.node_id in unnamed and not member.asleep_since for member in view.live().values())

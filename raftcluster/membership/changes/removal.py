@@ -117,15 +117,15 @@ class Quorum:
             )
 
     def check_endorsers(
-        self, node_id: str, named: Collection[str], awake: Collection[str], names: Mapping[str, str]
+        self, node_id: str, named: Collection[str], current: Collection[str], names: Mapping[str, str]
     ) -> None:
         """Raise `Rejected` if too few voters are up to endorse a generation without the member `node_id`.
 
-        `named` are the voters that the manifest chain lists, and `awake` are the members that have not missed a
-        generation. If too few of the other voters are awake, the member itself must endorse the generation before being
+        `named` are the voters that the manifest chain lists, and `current` are the members that have a current
+        certificate. If too few of the other voters have one, the member itself must endorse the generation before being
         removed, and must therefore be up.
         """
-        others = (frozenset(named) & frozenset(awake)) - {node_id}
+        others = (frozenset(named) & frozenset(current)) - {node_id}
         needed = majority(len(named))
         name = names.get(node_id, node_id)
         if node_id in named and len(others) < needed and node_id not in self.up:
@@ -200,10 +200,10 @@ def unconfirmed_removal(name: str) -> InProgress:
 def _must_stay(view: ClusterView, node_id: str) -> bool:
     """Return True if `removed` would drop the member immediately, although the chain may still need its endorsement.
 
-    If too few of the others are awake to endorse, that command keeps the member by itself (`_endorsed_before`).
+    If too few of the others have a current certificate, that command keeps the member by itself (`_endorsed_before`).
     """
-    awake = {member.node_id for member in view.live().values() if not member.asleep_since}
-    return weakens_chain(view, node_id) and is_endorsed(view.chain_voters(), awake - {node_id})
+    current = {member.node_id for member in view.live().values() if not member.asleep_since}
+    return weakens_chain(view, node_id) and is_endorsed(view.chain_voters(), current - {node_id})
 
 
 def is_renewal_urgent(view: ClusterView) -> bool:
@@ -292,15 +292,16 @@ def _endorsed_before(tables: WritableClusterTables, time: int, member: Member) -
     that is collecting requests. If none is pending, a new one is started. The new one proceeds without members that are
     down, because a removal is never canceled and no other removal can start in the meantime.
 
-    Raises `Rejected` if the removal must wait for the pending generation, or if the member is needed but asleep.
+    Raises `Rejected` if the removal must wait for the pending generation, or if the member is needed but has an
+    outdated certificate.
     """
     node_id = member.node_id
-    others_awake = {other.node_id for other in tables.live_members() if not other.asleep_since} - {node_id}
+    other_current_ids = {other.node_id for other in tables.live_members() if not other.asleep_since} - {node_id}
     pending = tables.pending()
 
     def is_needed(voters: Mapping[str, bytes], excluded: Sequence[str] = ()) -> bool:
         """Return True if `voters` lack a majority without the member, assuming that the `excluded` do not sign."""
-        return node_id in voters and not is_endorsed(voters, others_awake - set(excluded))
+        return node_id in voters and not is_endorsed(voters, other_current_ids - set(excluded))
 
     # The pending manifest can no longer be changed, and its successor would need this member's endorsement.
     if pending is not None and pending.phase == "trust" and is_needed(Manifest.unpack(pending.manifest).voters):
@@ -375,9 +376,9 @@ def _has_failed_with_member(view: ClusterView) -> bool:
 
 
 def _others_up(view: ClusterView, local: NodeState) -> set[str]:
-    """Return the ids of the members that are awake and that the leader reaches, except the leaving one."""
-    awake = {member.node_id for member in view.live().values() if not member.asleep_since}
-    return (awake & {local.node_id, *local.links}) - {view.removing}
+    """Return the ids of the members with a current certificate that the leader reaches, except the leaving one."""
+    current = {member.node_id for member in view.live().values() if not member.asleep_since}
+    return (current & {local.node_id, *local.links}) - {view.removing}
 
 
 def _renewal(view: ClusterView, local: NodeState) -> Action:

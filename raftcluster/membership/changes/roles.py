@@ -15,8 +15,8 @@ odd, the chain drops the member first, and when it becomes even, the engine does
 
 A certificate generation never waits for an observer. Each observer keeps a spare key, and a *standing request* for that
 key in the tables. A generation starts with these requests, so it has a certificate for every observer, up or down,
-except one that has been asleep for longer than `generations.MAX_ASLEEP_MS`. Observers send no reports during a
-generation. An observer is asleep when the generation comes into force, reports `awake` once it presents its
+except one whose certificate has been outdated for longer than `generations.MAX_OUTDATED_MS`. Observers send no reports
+during a generation. An observer counts as outdated when that comes into force, reports `awake` once it presents its
 certificate, and then sends a request for a new spare key. One that was away fetches its certificate through
 readmission, which needs no further generation.
 """
@@ -183,12 +183,12 @@ def _check_no_generation(tables: ClusterTables) -> None:
 def _chain_without(tables: ClusterTables, node_id: str) -> dict[str, bytes]:
     """Return the manifest chain's voters without `node_id`.
 
-    Raises `Rejected` unless a majority of these voters is awake, since the next manifest needs their endorsements.
+    Raises `Rejected` unless a majority of these voters has a current certificate, with which to endorse a manifest.
     """
     remaining = {voter: pin for voter, pin in tables.chain_voters().items() if voter != node_id}
     members = [member for member in tables.live_members() if member.node_id in remaining]
-    awake_ids = [member.node_id for member in members if not member.asleep_since]
-    if not is_endorsed(remaining, awake_ids):
+    current_ids = [member.node_id for member in members if not member.asleep_since]
+    if not is_endorsed(remaining, current_ids):
         raise endorsement_needed([member for member in members if member.asleep_since])
     return remaining
 

@@ -90,15 +90,15 @@ def as_member(
     """
     check_address(*advertised)
     # An observer that is down, or whose name is unknown to the joiner, must neither delay nor prevent the join.
-    awake = [member for member in members if not member.asleep_since and member.role != "observer"][: limits.VOTERS]
-    stream.send({"addresses": [[member.host, member.port] for member in awake]})
+    current = [member for member in members if not member.asleep_since and member.role != "observer"][: limits.VOTERS]
+    stream.send({"addresses": [[member.host, member.port] for member in current]})
     answer = stream.receive(2 * TRIAL_SECONDS)
-    findings = expect(field(answer, "findings", list), (str,) * len(awake))
+    findings = expect(field(answer, "findings", list), (str,) * len(current))
     moved = None
     obstacle = None
     notes = []
     # First, evaluate the joiner's findings about the members.
-    for member, finding in zip(awake, findings, strict=True):
+    for member, finding in zip(current, findings, strict=True):
         if finding == UNKNOWN and len(members) == 1:
             moved = reached
             notes.append(f"{name} cannot look up {member.host}: {member.name} gets the address {sockets.text(reached)}")

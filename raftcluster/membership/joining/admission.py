@@ -407,8 +407,8 @@ class Admission:
     def _absent_learners(self, view: ClusterView) -> list[Member]:
         """Return the learners that a generation would wait for, and that have no link with this node."""
         up = view.live() if self._linked is None else self._linked()
-        awake = [member for member in view.live().values() if member.generation and not member.asleep_since]
-        return [member for member in awake if member.role == "learner" and member.node_id not in up]
+        current = [member for member in view.live().values() if member.generation and not member.asleep_since]
+        return [member for member in current if member.role == "learner" and member.node_id not in up]
 
     def _invitation(self, token_id: str) -> Invitation | None:
         if not token_id.isalnum():

@@ -17,8 +17,8 @@ from raftcluster.membership.state.tables import ClusterView
 def refusal_for_missing_voters(view: ClusterView, me: str, is_down: Callable[[str], bool]) -> TryAgain | None:
     """Return the refusal for a joining host if a voter is down, or else None.
 
-    Voters that are asleep are ignored, because the joiner's generation would not wait for them. `me` is this node's
-    name. The refusal has the code `aborted`.
+    Voters with an outdated certificate are ignored, because the joiner's generation would not wait for them. `me` is
+    this node's name. The refusal has the code `aborted`.
     """
     voters = [member for member in view.live().values() if member.role == "voter" and not member.asleep_since]
     names = ", ".join(sorted(member.name for member in voters if is_down(member.node_id)))

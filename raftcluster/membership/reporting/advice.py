@@ -84,8 +84,8 @@ class Situation:
     observers: Collection[str] = ()
     away: Collection[str] = ()
     """In a cluster of two voters, the one that gave up its vote for a planned stop, if any."""
-    asleep: Collection[str] = ()
-    """Members that missed a certificate generation."""
+    outdated: Collection[str] = ()
+    """Members that have an outdated certificate, because they missed a generation."""
     behind: Collection[str] = ()
     """Members known to lack entries that another running member has committed."""
     leaderless: Collection[str] = ()
@@ -122,7 +122,7 @@ class Situation:
 
         The key has one flag for each sign of missing data, starting with the strongest.
         """
-        return name in self.behind, name not in self.voters, name in self.asleep, name in self.away
+        return name in self.behind, name not in self.voters, name in self.outdated, name in self.away
 
     def supposing(self, name: str, standing: MemberStanding) -> Situation:
         """Return a copy of this situation in which the member `name` has the given standing."""
@@ -139,7 +139,7 @@ class Situation:
     def describe(self, name: str) -> str:
         """Return a sentence that describes the state of the member `name`."""
         standing = self.standings[name]
-        if standing is MemberStanding.OUTSIDE and name in self.asleep:
+        if standing is MemberStanding.OUTSIDE and name in self.outdated:
             others = [endorser for endorser in self.endorsers if endorser != name]
             awaited = [other for other in others if self.standings.get(other) is not MemberStanding.UP]
             if awaited and not self.can_change_members(MemberStanding.UP):

@@ -17,7 +17,7 @@ A generation passes through phases. All of its state is in the tables, so any le
 6. Starting with the log entry that removes a member, none of its keys is accepted.
 7. A generation waits for members that are down until a deadline in cluster time. A `patient` one is aborted if a
    request is missing then. Proceeding without a member needs a majority of the voters, and a majority of endorsements.
-   That member is then *asleep*, loses its vote while it has no certificate, and may be readmitted.
+   That member's certificate is then *outdated*. It loses its vote until it is readmitted and has a current one.
 8. A generation never waits for observers. They get their certificates through standing requests (see `changes.roles`).
 """
 

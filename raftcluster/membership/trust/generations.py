@@ -14,8 +14,9 @@ The `genesis` command creates the first generation. Every later one goes through
    generation: they sign its manifest, so that a node that was down can verify the new root later (see `manifests`).
 4. The *switch* phase starts once a majority has endorsed it, and either all members trust it or the leader has stopped
    waiting (`switch`). Each member now presents its new certificate, and reports that with `switched`.
-5. `retire` puts the generation in force and retires the previous one. A member that has not switched is *asleep* from
-   then on. It reports `awake` if it has a certificate from that generation, and needs `return` if it has none.
+5. `retire` puts the generation in force and retires the previous one. A member that has not switched then has an
+   *outdated* certificate, which its row records as `asleep_since`. It reports `awake` once it presents a certificate
+   from that generation, and needs `return` if it has none.
 
 The trust phase comes before the switch phase so that the members can link at every point of the rotation.
 
@@ -75,7 +76,7 @@ SWITCH_TIMEOUT_MS: Final = 5_000
 """How long the leader, which switches last, waits for the other members to switch."""
 RETIRE_TIMEOUT_MS: Final = 10_000
 """Timeout of the `switch` phase. After it, a generation comes into force once a majority of the voters presents it."""
-MAX_ASLEEP_MS: Final = 7 * 86_400_000
+MAX_OUTDATED_MS: Final = 7 * 86_400_000
 """How long a member that missed a generation can still be readmitted with its old key. After that, it needs a token."""
 
 
@@ -237,8 +238,8 @@ def _admit(tables: WritableClusterTables, time: int, txid: str, node_id: str, to
         pending = start_generation(tables, time, txid, patient=True)
     elif pending.phase != "collect":
         raise busy(pending)
-    # A node being readmitted may already be listed, since an observer takes part even while it is asleep. From here on
-    # it is listed only as a joiner.
+    # A node being readmitted may already be listed, since an observer takes part even with an outdated certificate.
+    # From here on it is listed only as a joiner.
     pending = replace(
         pending,
         members=_ids_without(pending.members, node_id),
@@ -303,19 +304,19 @@ def _return(tables: WritableClusterTables, time: int, txid: str, node_id: str, p
 
 
 def check_key_accepted(member: Member, time: int) -> None:
-    """Raise `Rejected` if the member has been asleep for longer than `MAX_ASLEEP_MS`, so that its old key is void."""
-    if _has_slept_too_long(member, time):
+    """Raise `Rejected` if the member's certificate has been outdated for longer than `MAX_OUTDATED_MS`."""
+    if _is_key_void(member, time):
         raise rejected(
             "slept-too-long",
-            f"{member.name} has missed the generations of more than {MAX_ASLEEP_MS // 86_400_000} days: "
+            f"{member.name} has missed the generations of more than {MAX_OUTDATED_MS // 86_400_000} days: "
             "its old key is not accepted any more",
             subject=member.name,
             remedy="remove it, invite it again and join with an empty data directory",
         )
 
 
-def _has_slept_too_long(member: Member, time: int) -> bool:
-    return member.asleep_since != 0 and time - member.asleep_since > MAX_ASLEEP_MS
+def _is_key_void(member: Member, time: int) -> bool:
+    return member.asleep_since != 0 and time - member.asleep_since > MAX_OUTDATED_MS
 
 
 def _rotate(tables: WritableClusterTables, time: int, txid: str, excluded: list[Value], patient: bool) -> Value:
@@ -340,8 +341,8 @@ def _rotate(tables: WritableClusterTables, time: int, txid: str, excluded: list[
 def start_generation(tables: WritableClusterTables, time: int, txid: str, *, patient: bool) -> Generation:
     """Return a new generation in the `collect` phase. It is registered as pending, but the caller must store it.
 
-    Voters and learners take part if they have a certificate and are awake. Observers take part if `standing_requests`
-    has a request for them. If a member's request is still missing at the deadline, a `patient` generation is aborted. A
+    Voters and learners take part if they have a current certificate. Observers take part if `standing_requests` has a
+    request for them. If a member's request is still missing at the deadline, a `patient` generation is aborted. A
     generation that is not `patient` proceeds without that member, provided that enough members remain.
 
     Raises `Rejected` if the participating members are too few to endorse the generation, since it would then wait
@@ -358,8 +359,8 @@ def start_generation(tables: WritableClusterTables, time: int, txid: str, *, pat
             member_ids.append(member.node_id)
     endorsers = tables.chain_voters()
     if endorsers and not is_endorsed(endorsers, member_ids):
-        asleep = [member for member in tables.live_members() if member.asleep_since and member.node_id in endorsers]
-        raise endorsement_needed(asleep)
+        outdated = [member for member in tables.live_members() if member.asleep_since and member.node_id in endorsers]
+        raise endorsement_needed(outdated)
 
     _forget_old_generations(tables, number)
     tables.put_number("pending", number)
@@ -394,9 +395,9 @@ def _forget_old_generations(tables: WritableClusterTables, newest: int) -> None:
 
 
 def standing_requests(tables: ClusterTables, time: int) -> dict[str, bytes]:
-    """Return the observers' standing requests, omitting observers asleep for longer than `MAX_ASLEEP_MS`."""
+    """Return the observers' standing requests, omitting those of observers whose old key is void."""
     observers = [member for member in tables.live_members() if member.role == "observer"]
-    accepted_ids = {observer.node_id for observer in observers if not _has_slept_too_long(observer, time)}
+    accepted_ids = {observer.node_id for observer in observers if not _is_key_void(observer, time)}
     return {node_id: request for node_id, request in tables.standing().items() if node_id in accepted_ids}
 
 
@@ -431,12 +432,12 @@ def exclude(tables: ClusterTables, generation: Generation, node_ids: Sequence[st
     )
 
 
-def endorsement_needed(asleep: Sequence[Member]) -> Rejected:
+def endorsement_needed(outdated: Sequence[Member]) -> Rejected:
     """Return the error for a manifest that too few voters are able to endorse.
 
-    `asleep` lists the voters that cannot endorse it because they missed a generation.
+    `outdated` lists the voters that cannot endorse it because they missed a generation.
     """
-    names = ", ".join(member.name for member in asleep)
+    names = ", ".join(member.name for member in outdated)
     return rejected(
         "endorsement-needed",
         f"{names} asleep: the chain's next manifest needs more endorsements than are left without",
@@ -517,7 +518,7 @@ def _abort(tables: WritableClusterTables, time: int, number: int, reason: str) -
 def abort_generation(tables: WritableClusterTables, time: int, pending: Generation, reason: str) -> None:
     """Abort the pending generation. The hosts that were to join with it may use their tokens again."""
     for node_id, token_id in pending.joiners.items():
-        # A joiner without a token was being readmitted. It remains a member, and stays asleep.
+        # A joiner without a token was being readmitted. It remains a member, with its outdated certificate.
         token = tables.invitation(token_id) if token_id else None
         if token is not None:
             tables.put_invitation(replace(token, used_by=None))
@@ -730,7 +731,7 @@ def _switched(tables: WritableClusterTables, time: int, number: int, node_id: st
 
 
 def _retire(tables: WritableClusterTables, time: int, number: int) -> Value:
-    """Put the pending generation in force and retire the previous one. Members that have not switched fall asleep."""
+    """Put the pending generation in force and retire the previous one, whose certificates are outdated from now on."""
     previous = tables.active()
     if previous is not None and previous.number == number:
         # A retried command: the generation is already in force.
@@ -767,16 +768,16 @@ def _after_retirement(member: Member, generation: Generation, time: int) -> Memb
     newest_pin_only = list(member.pins[-1:])
     if member.node_id in generation.switched:
         return replace(member, pins=newest_pin_only, asleep_since=0)
-    # A member that was already asleep keeps its timestamp, so `MAX_ASLEEP_MS` counts from its first missed generation.
-    asleep_since = member.asleep_since or time
+    # An earlier timestamp is kept, so that `MAX_OUTDATED_MS` counts from the member's first missed generation.
+    outdated_since = member.asleep_since or time
     if member.node_id in generation.certificates:
         # The member has not reported using its new key, so it keeps both pins and can be readmitted with either key.
-        return replace(member, asleep_since=asleep_since)
-    return replace(member, pins=newest_pin_only, asleep_since=asleep_since)
+        return replace(member, asleep_since=outdated_since)
+    return replace(member, pins=newest_pin_only, asleep_since=outdated_since)
 
 
 def _awake(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Record that a member that was asleep now presents the generation in force.
+    """Record that a member whose certificate was outdated now presents the generation in force.
 
     The member then takes part in the next generation.
     """
