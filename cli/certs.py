@@ -152,7 +152,14 @@ def request(
     stays on the host. Copy FILE to a member, and run `certs export` there.
     """
     made = raftcluster.request_certificate(
-        data_directory(), file, mail=not no_mail, keep_data=keep_data, realm=realm, **load_app(app), **new
+        data_directory(),
+        file,
+        mail=not no_mail,
+        keep_data=keep_data,
+        realm=realm,
+        progress=progress,
+        **load_app(app),
+        **new,
     )
     output.result(
         {"node_id": made.node_id, "name": made.name, "file": str(file)},

@@ -28,6 +28,13 @@ class Merging(ABC):
         """
 
     @abstractmethod
+    def items_left_behind(self, tables_of: Callable[[str], ReadTables], time: int) -> Iterator[tuple[str, str, Value]]:
+        """Yield the kind, name and content of everything that an operator has configured, and that is not merged.
+
+        The operator is shown the kind and the name. The extension may or may not be open.
+        """
+
+    @abstractmethod
     def merge(self, batches: Sequence[Value]) -> None:
         """Merge some of the batches into the running node's cluster. Raises `Unavailable` if it has to wait.
 

@@ -17,7 +17,7 @@ from raftcluster.errors import StorageRefusal
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.remote.facts import realm_of
 from raftcluster.hosts.remote.shell import LocalShell
-from raftcluster.internal.arguments import is_address, plain_name, to_address
+from raftcluster.internal.arguments import invalid, is_address, plain_name, to_address
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader
@@ -145,6 +145,7 @@ def join(
     firewall: bool = True,
     arbiter: bool = False,
     keep_data: bool = False,
+    dry_run: bool = False,
     reason: str = "",
     progress: Callable[[str], None] = log_progress,
 ) -> Joined:
@@ -168,13 +169,17 @@ def join(
         arbiter: If true, the node is an arbiter. It votes and stores everything, but hands leadership to other members.
         keep_data: If true, `path` may have a stopped cluster of one. Its greylist records and its held mail are merged
             into the cluster when the node starts. Its settings, lists and objects remain only in a backup.
+        dry_run: If true, only find out what the cluster would replace, and return that as `replaced`, with an empty
+            `node_id`. Nothing changes, and the token stays usable. This needs `keep_data`. The cluster of one may be
+            running, if it has a control socket, as a `Service` does.
         reason: Why the node joins, in at most 253 bytes. It is recorded in the audit trail.
         progress: Called with the text of each warning. The addresses are tested in both directions, with a warning for
             each one that is replaced or does not answer.
 
     Returns:
         A `Joined` with the new member's `node_id`, the name of the `cluster`, the `cluster_id`, the certificate
-        `generation`, the names of the `members` and, with `keep_data`, the path of the `backup`.
+        `generation`, the names of the `members` and, with `keep_data`, the path of the `backup` and the names of the
+        settings, list entries and objects that the cluster has `replaced`.
 
     Raises:
         Rejected: An argument is invalid, or the cluster does not admit the node. For example, the token has expired or
@@ -190,9 +195,17 @@ def join(
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
     invitation = Token.parse(str(token))
+    address = to_address(address, "address")
+    program = keeping_data.Program(load_mail, machines, extensions, features, progress)
+    preview = partial(joining.preview, address, invitation, listen=listen, product=product, offer=offer)
+    if dry_run:
+        if not keep_data:
+            raise invalid("dry_run", dry_run, "it shows what keep_data replaces, so give that too")
+        has_node = keeping_data.has_former_node(Path(path))
+        return preview(keeping_data.read_own_inventory(Path(path), program, product) if has_node else {})
     ask = partial(
         joining.join,
-        address=to_address(address, "address"),
+        address=address,
         token=invitation,
         name=node,
         listen=listen,
@@ -207,8 +220,9 @@ def join(
     )
     if not keep_data or not keeping_data.has_former_node(Path(path), invitation.id):
         return ask(path)
-    program = keeping_data.Program(load_mail, machines, extensions, features, progress)
-    return keeping_data.join(Path(path), program, product, invitation.id, lambda new, check: ask(new, check=check))
+    return keeping_data.join(
+        Path(path), program, product, invitation.id, preview, lambda new, check: ask(new, check=check)
+    )
 
 
 @as_reader()
@@ -290,6 +304,7 @@ def request_certificate(
         machines, extensions, features: As for `join`.
         mail: Pass False if the cluster was created without mail, since this host cannot ask the cluster.
         keep_data: As for `join`. The cluster of one may keep running until `import_bundle`, which saves its data.
+            `progress` gets warnings that name the host's settings, list entries and objects.
 
     Returns:
         The request that was written.
@@ -303,7 +318,10 @@ def request_certificate(
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
     if keep_data and keeping_data.has_former_node(Path(path)):
-        path = keeping_data.requesting_directory(Path(path), product, mail=mail)
+        former = Path(path)
+        path = keeping_data.requesting_directory(former, product, mail=mail)
+        program = keeping_data.Program(load_mail, machines, extensions, features, progress)
+        keeping_data.warn_of_replaced(former, program, product)
     return joining.write_request(
         path,
         file,

@@ -12,15 +12,16 @@ interrupted, the node's next start completes it.
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
-from raftcluster.errors import BackupIncomplete, Rejected, StorageRefusal
+from raftcluster.errors import BackupIncomplete, NotRunning, RaftclusterError, Rejected, StorageRefusal
 from raftcluster.extension import Extension, RecordedFiles
 from raftcluster.internal.merging import Merging
 from raftcluster.internal.system.directory_owner import as_owner
@@ -30,13 +31,15 @@ from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
+from raftcluster.lifecycle.inventory import ask_running, read_inventory
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import join as joining
+from raftcluster.membership.joining.comparison import Comparison, Inventory
 from raftcluster.membership.joining.join import Abilities, Joined
 from raftcluster.membership.joining.join_protocol import Bundle
-from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, has_mail
+from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, REPLACED_SUFFIX, has_mail
 from raftcluster.membership.state.records import product_name, rejected
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
@@ -46,6 +49,8 @@ from raftcluster.transport.handshake import NAME_THE_APP
 
 Check = Callable[[Abilities], None]
 """Raises an error if a cluster with these abilities cannot take the host's data."""
+Preview = Callable[[Inventory], Joined]
+"""Asks the cluster which items of the host's inventory it would replace."""
 
 
 class Program(NamedTuple):
@@ -67,7 +72,9 @@ def has_former_node(path: Path, token_id: str | None = None) -> bool:
 
 
 @as_owner()
-def join(path: Path, program: Program, product: str, token_id: str, ask: Callable[[Path, Check], Joined]) -> Joined:
+def join(
+    path: Path, program: Program, product: str, token_id: str, preview: Preview, ask: Callable[[Path, Check], Joined]
+) -> Joined:
     """Replace the cluster of one in `path` with the member that `ask` creates in the directory that it is given."""
     with DataDirectory.open(path) as directory:
         if not _is_decided(path):
@@ -75,10 +82,40 @@ def join(path: Path, program: Program, product: str, token_id: str, ask: Callabl
             new = exchange.staging_folder(directory, old) / "new"
             if has_former_node(new, token_id):  # An interrupted call has joined with another token.
                 shutil.rmtree(new)
-            with _saved(directory, old, program) as check:
+            with _saved(directory, old, program) as (check, inventory):
+                replaced = Comparison().replaced(inventory)
+                if inventory:
+                    # An interrupted call may have used the token. It must be possible to finish that join.
+                    with suppress(*[RaftclusterError] if exists(new) else []):
+                        replaced = preview(inventory).replaced
                 ask(new, check)
-            _decide(directory, old)
+            _decide(directory, old, replaced)
         return _finish(directory)
+
+
+def read_own_inventory(path: Path, program: Program, product: str) -> Inventory:
+    """Return the inventory of the cluster of one in `path`. Its node is stopped, or serves its control socket."""
+    with as_owner():
+        _standalone_node(DataDirectory.look(path), product)
+    with suppress(NotRunning):
+        return ask_running(path)
+    with as_owner(), DataDirectory.open(path) as directory:
+        old = directory.read_node()
+        chosen = choose_extensions(program.load_mail, has_mail(old), program.extensions)
+        machines = MachineSet(program.machines, chosen)
+        with StoppedNode(directory, machines, [old["founder"]], program.features) as state:
+            return read_inventory(state.applier.tables, state.applier.stamp, machines, chosen)
+
+
+def warn_of_replaced(path: Path, program: Program, product: str) -> None:
+    """Warn of all that a join by files may replace. The cluster cannot be asked which of it is the same there."""
+    try:
+        for kind, names in Comparison().replaced(read_own_inventory(path, program, product)).items():
+            program.progress(f"warning: the cluster's {kind} will replace this host's: {', '.join(names)}")
+    except RaftclusterError as error:  # The request itself does not need the node's data.
+        program.progress(
+            f"warning: the cluster's settings, lists and objects will replace this host's ({error.message})"
+        )
 
 
 @as_owner()
@@ -119,11 +156,11 @@ def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program:
         if not _is_decided(path):
             old = _standalone_node(directory, None)
             new = exchange.staging_folder(directory, old) / "new"
-            with _saved(directory, old, program) as check:
+            with _saved(directory, old, program) as (check, inventory):
                 check(Abilities(mail=True, safe_defaults=bundle.has_safe_defaults))  # The request has checked `mail`.
                 if joining.imported_earlier(new, bundle) is None:
                     joining.store_bundle(new, bundle, folder)
-            _decide(directory, old)
+            _decide(directory, old, Comparison().replaced(inventory))
         return _finish(directory)
 
 
@@ -179,7 +216,7 @@ def _check_mail(old: Mapping[str, Any], mail: bool) -> None:
 
 
 @contextmanager
-def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -> Iterator[Check]:
+def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -> Iterator[tuple[Check, Inventory]]:
     """Save the state in the staging folder (step 1), and remove it again if the block fails.
 
     The new member's directory is removed only after a refusal of the first attempt. In any other case, the cluster may
@@ -194,7 +231,7 @@ def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -
     try:
         directory.record_folders(folder for each in chosen for folder in each.folders)
         directory.make_folder(saved / MERGE)
-        merged = _save(directory, old, program, chosen, saved)
+        merged, inventory = _save(directory, old, program, chosen, saved)
 
         def check(abilities: Abilities) -> None:
             _check_mail(old, abilities.mail)
@@ -206,7 +243,7 @@ def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -
                     remedy="upgrade all members, and run the same command again",
                 )
 
-        yield check
+        yield check, inventory
     except BaseException as error:
         is_untouched = not exists(stage / "new") or (not was_begun and isinstance(error, Rejected))
         shutil.rmtree(stage if is_untouched else saved, ignore_errors=True)
@@ -215,15 +252,18 @@ def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -
 
 def _save(
     directory: DataDirectory, old: Mapping[str, Any], program: Program, chosen: Sequence[Extension], saved: Path
-) -> list[Merging]:
-    """Write the backup and the parts to the folder `saved`. Return the extensions that have something to merge."""
+) -> tuple[list[Merging], Inventory]:
+    """Write the backup and the parts to the folder `saved`.
+
+    Returns the extensions that have something to merge, and the inventory of what is not merged.
+    """
     machines = MachineSet(program.machines, chosen)
     with StoppedNode(directory, machines, [old["founder"]], program.features) as state:
         if fault := state.examination.data_fault:
             raise StorageRefusal(fault.message, subject=fault.subject, remedy="first run raftcluster recover")
         view = state.view()
         if (facts := view.facts) is None:  # The node has never run.
-            return []
+            return [], {}
         _check_alone(
             directory.path, old, [each.name for each in view.live().values() if each.node_id != old["node_id"]]
         )
@@ -245,19 +285,21 @@ def _save(
             save_and_verify(saved / exchange.BACKUP, pieces_with_files(header, snapshot, kinds, saved))
         except BackupIncomplete as error:
             program.progress(f"warning: {error.message}")
-        return [
+        merged = [
             each
             for each in chosen
             if isinstance(each, Merging)
             and write_parts(saved / MERGE, each.name, each.batches_to_merge(state.applier.tables, state.applier.stamp))
         ]
+        return merged, read_inventory(state.applier.tables, state.applier.stamp, machines, chosen)
 
 
-def _decide(directory: DataDirectory, old: Mapping[str, Any]) -> None:
+def _decide(directory: DataDirectory, old: Mapping[str, Any], replaced: Mapping[str, Sequence[str]]) -> None:
     stage = exchange.staging_folder(directory, old)
     new = DataDirectory.look(stage / "new")
     if exists(stage / exchange.SAVED / exchange.BACKUP):
         new.update_node(**{FORMER_BACKUP: exchange.backup_name(old)})
+        directory.write(exchange.backup_name(old) + REPLACED_SUFFIX, json.dumps(replaced).encode())
     # Clean up what an interrupted join leaves behind.
     Keystore(new, "", "").forget([UNNUMBERED])
     for name in ("join.json", "request.json"):

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.lifecycle.destruction import ClusterDestruction
+from raftcluster.membership.joining.comparison import Inventory
 from raftcluster.node.alarms.disk_watch import DiskWatch
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.own_vote import OwnVote
@@ -27,6 +28,7 @@ class NodeInternals(NamedTuple):
     extensions: Extensions
     facts: Mapping[str, Any]
     has_app: bool
+    inventory: Callable[[], Inventory]
     is_leaving: Callable[[], bool]
     mesh: Mesh
     objects: Objects

@@ -20,6 +20,7 @@ from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.changes import address_change
 from raftcluster.membership.joining.admission import Admission
+from raftcluster.membership.joining.comparison import Inventory
 from raftcluster.membership.reconciliation.reconciler import Reconciler, check_not_removed, mark_removed
 from raftcluster.membership.reporting.advice import MemberStanding, Outsider
 from raftcluster.membership.state.records import Member
@@ -60,6 +61,7 @@ class NodeMembership:
         destroy_notes: Callable[[], Sequence[str]],
         prepare_report: Callable[[], bool],
         catching_up: Callable[[], Sequence[str]],
+        inventory: Callable[[], Inventory],
         on_refused: Callable[[str, str, str], None],
         on_destroyed: Callable[[], None],
     ) -> None:
@@ -67,8 +69,8 @@ class NodeMembership:
 
         `facts` is the content of node.json, and `features` are the features that the application supports. `sign`
         replaces the child process that issues certificates. `destroy_notes` returns the extensions' additions to the
-        plan for destroying the cluster. `prepare_report` is passed on to the `Reconciler`, and `catching_up` to the
-        `Admission`.
+        plan for destroying the cluster. `prepare_report` is passed on to the `Reconciler`, and `catching_up` and
+        `inventory` to the `Admission`.
 
         `on_refused` is called for each host that is not allowed to join. `on_destroyed` must close the node and remove
         its data, from another thread.
@@ -119,6 +121,7 @@ class NodeMembership:
             catching_up=catching_up,
             form=self._inviter.answer if self._inviter else None,
             hash_seed=lambda: replication.seed.record,
+            inventory=inventory,
         )
         self.certs = Certs(host, directory.path, self._admission, lambda: replication.machines_hello, voters.quorum)
 

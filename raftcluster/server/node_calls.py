@@ -69,6 +69,11 @@ def _verify(node: CoreNode, *, deadline: float) -> Items:
     return Items(steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()})
 
 
+def _inventory(node: CoreNode) -> Value:
+    return internals(node).inventory()
+
+
+CALLS.add(SocketCall("inventory", run=_inventory, workers=False))
 CALLS.add(SocketCall("status.watch", api=_watch_status, run=_watch_status, workers=False, right="read", is_stream=True))
 CALLS.add(SocketCall("backup", run=_backup, workers=False, is_stream=True))
 CALLS.add(SocketCall("verify", run=_verify, workers=False, right="change", is_stream=True))

@@ -417,7 +417,7 @@ def test_malformed_join_message_is_refused_with_an_explanation(cluster: Membersh
     ]
     for garbage in rubbish:
         stream = dial_rooted(cluster.address, active.root, {"product": PRODUCT, "schema": SCHEMA})
-        assert set(stream.receive()) == {"nonce", "trial"}
+        assert set(stream.receive()) == {"nonce", "trial", "compares"}
         stream.send(garbage)
         answer = stream.receive()
         stream.close()

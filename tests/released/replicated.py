@@ -64,7 +64,9 @@ MODULES = (
 LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATED", "_TYPES"}
 """Collections that grow with the names."""
 ON_STREAMS = {
-    "stream kind quarantine-copy": "It does not announce the kind, and so is polled on the kind `quarantine`."
+    "stream kind quarantine-copy": "It does not announce the kind, and so is polled on the kind `quarantine`.",
+    "stream field compares": "A joiner ignores it in the opening.",
+    "stream field compare": "It is not sent to a member whose opening lacks `compares`.",
 }
 """Additions to streams that need no feature -> what a released node does with each."""
 RENAMED = {

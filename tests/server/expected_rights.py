@@ -34,6 +34,6 @@ RIGHTS = {
         certs.rotate certs.abort certs.wait certs.verify certs.export teardown.plan teardown.progress destroy bury
         teardown.destroy_this_host web.token web.revoke quarantine.export quarantine.release_alone quarantine.census
         members.is_following members.log members.enable_feature overview wait_ready events maillog.flush
-        maillog.status""",
+        maillog.status inventory""",
 }
 """The calls, by the groups that may make them. The control socket has all."""

@@ -37,7 +37,7 @@ from raftcluster.membership.api import (
     remove_for_rejoin,
 )
 from raftcluster.membership.changes.roles import invitation_verb
-from raftcluster.membership.joining import address_trial
+from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.joining.missing_voters import refusal_for_missing_voters
@@ -87,6 +87,7 @@ class Admission:
         catching_up: Callable[[], Collection[str]] = tuple,
         form: Callable[[TlsStream, bytes, Value], None] | None = None,
         hash_seed: Callable[[], bytes | None] = lambda: None,
+        inventory: Callable[[], comparison.Inventory] = dict,
     ) -> None:
         """Connect to the rest of the node through callbacks.
 
@@ -94,9 +95,11 @@ class Admission:
         a tombstone, and `form(stream, nonce, question)` answers a host whose data directory is empty. `members()`
         returns the API used to remove a member that rejoins. `linked()` returns the members that are up, and
         `catching_up()` returns the linked members that are still receiving the cluster's data. `hash_seed()` returns
-        the record that an admitted host gets with its bundle.
+        the record that an admitted host gets with its bundle, and `inventory()` what an invited host compares its data
+        with.
         """
         self._hash_seed = hash_seed
+        self._inventory = inventory
         self._linked = linked
         self._catching_up = catching_up
         self._form = form
@@ -130,7 +133,7 @@ class Admission:
         """
         try:
             nonce = secrets.token_bytes(protocol.NONCE_BYTES)
-            stream.send({"nonce": nonce, "trial": True})
+            stream.send({"nonce": nonce, "trial": True, "compares": True})
             message = stream.receive()
             # The fields identify the kind of request. Anything that matches no other kind is treated as a join request.
             fields = set(message) if isinstance(message, dict) else set()
@@ -138,6 +141,8 @@ class Admission:
                 self._send_chain(message["chain"], stream)
             elif fields == {"member"}:
                 stream.send({"member": self._is_member(message["member"])})
+            elif fields == {"compare"}:
+                comparison.answer(stream, nonce, message["compare"], self._host, self._inventory)
             elif fields == {"form"} and self._form is not None:
                 self._form(stream, nonce, message["form"])
             elif len(fields) == 1 and self._answer is not None:

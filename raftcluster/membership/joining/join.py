@@ -23,6 +23,7 @@ The files contain nothing secret. A bundle proves that its chain is consistent, 
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import os
 import secrets
@@ -43,7 +44,7 @@ from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
-from raftcluster.membership.joining import address_trial
+from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining.join_protocol import (
     CHAIN_UNKNOWN,
     JOIN_CONTEXT,
@@ -57,7 +58,14 @@ from raftcluster.membership.joining.join_protocol import (
     request_chain,
     request_greeting,
 )
-from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, cluster_fields, has_mail, own_fields
+from raftcluster.membership.joining.node_record import (
+    FORMER_BACKUP,
+    JOINED_WITH,
+    REPLACED_SUFFIX,
+    cluster_fields,
+    has_mail,
+    own_fields,
+)
 from raftcluster.membership.reporting.confirmation import confirm_join
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.state.records import SCHEMA, rejected
@@ -114,6 +122,12 @@ class Joined:
     """The names of the members."""
     backup: str = ""
     """After a join with `keep_data`, the file with the host's former state. It is empty if there was no state."""
+    replaced: dict[str, list[str]] = dataclasses.field(default_factory=dict)
+    """With `keep_data`, the names of the host's data that the cluster lacks, or has with other content.
+
+    The keys are `config`, `greylist settings`, `list entries`, `list files`, `quarantine settings` and `objects`, each
+    only if it has names. After a join by files, or through a member of 2.0, it also names what both have alike.
+    """
 
 
 class Abilities(NamedTuple):
@@ -215,12 +229,9 @@ def join(
         return joined
     with _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, token.id)
-        # The greeting is not verified. A forged one can only lead to an offer that the members refuse.
-        greeting = request_greeting(address, listen[0])
-        check_member_version(greeting)
-        schema, features, store_schemas = offer(has_mail(greeting), field(greeting, "schema", dict))
-        hello = {"product": product, "schema": dict(schema), "migrating": targets(checked(features))}
-        root, stream = _dial(address, listen[0], greeting["root"], token, hello, progress)
+        greeting, (_, features, store_schemas), root, stream = _connect(
+            address, listen, token, product, offer, progress
+        )
         with closing(stream):
             check(Abilities(has_mail(greeting), greeting.get(SAFE_DEFAULTS) is True))
             cluster_id = verify_root(root)[0]
@@ -272,6 +283,40 @@ def join(
             with suppress(Unavailable):  # The join is complete even if the member has gone.
                 stream.send({"stored": True})
     return joined
+
+
+def preview(
+    address: Address,
+    token: Token,
+    inventory: comparison.Inventory,
+    *,
+    listen: Address,
+    product: str,
+    offer: Callable[[bool, Mapping[str, int]], Offer],
+) -> Joined:
+    """Return what `join` would replace of a host with this `inventory`. The token stays usable."""
+    _, _, root, stream = _connect(address, listen, token, product, offer, lambda text: None)
+    with closing(stream):
+        compared = comparison.ask(stream, token, inventory)
+    cluster_id, generation = verify_root(root)
+    return Joined("", cluster_id, compared.cluster, generation, [*compared.members], "", compared.replaced(inventory))
+
+
+def _connect(
+    address: Address,
+    listen: Address,
+    token: Token,
+    product: str,
+    offer: Callable[[bool, Mapping[str, int]], Offer],
+    progress: Callable[[str], None],
+) -> tuple[dict[str, Any], Offer, bytes, TlsStream]:
+    """Connect to a member of the token's cluster. Return its greeting, our offer, its root and the connection."""
+    # The greeting is not verified. A forged one can only lead to an offer that the members refuse.
+    greeting = request_greeting(address, listen[0])
+    check_member_version(greeting)
+    offered = offer(has_mail(greeting), field(greeting, "schema", dict))
+    hello = {"product": product, "schema": dict(offered.schema), "migrating": targets(checked(offered.features))}
+    return greeting, offered, *_dial(address, listen[0], greeting["root"], token, hello, progress)
 
 
 @contextmanager
@@ -378,7 +423,8 @@ def stored_result(path: Path, node: Mapping[str, Any]) -> Joined:
     trust = Keystore(DataDirectory.look(path), node["cluster_id"], node["node_id"]).trust()
     names = sorted({node["name"], *(peer.name for peer in trust.peers.values())})
     backup = str(path.absolute() / node[FORMER_BACKUP]) if FORMER_BACKUP in node else ""
-    return Joined(node["node_id"], node["cluster_id"], node["cluster"], trust.presented, names, backup)
+    replaced = read_object(Path(backup + REPLACED_SUFFIX)) if backup else None
+    return Joined(node["node_id"], node["cluster_id"], node["cluster"], trust.presented, names, backup, replaced or {})
 
 
 def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:

@@ -7,6 +7,7 @@ The member opens with {"nonce"}. The host answers with one of
     {"tombstone": cluster id}      --> {"answer": tombstone or None}, see `teardown.tombstone`
     {"member": node id}            --> {"member": True or False}, or refused as `removed`
     {"form": question}             --> {"answer"}, see `lifecycle.forming.protocol`
+    {"compare": proof}             --> see `comparison`; the proof is made with a token
     JOIN                           --> {"progress"} ..., {"bundle"}; the proof is made with a token
     JOIN with "former"             --> the same, for a member that rejoins: its key vouches for a token of its own
     READMISSION                    --> the same; the proof is made with a key that the member is known by

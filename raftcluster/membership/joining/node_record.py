@@ -18,6 +18,8 @@ It is used to recognize a retry of a `join` or `rejoin` that has already succeed
 """
 FORMER_BACKUP: Final = "former_backup"
 """Field of node.json with the backup that a join with `keep_data` has left, relative to the data directory."""
+REPLACED_SUFFIX: Final = ".replaced.json"
+"""Appended to the name of that backup for the file with `Joined.replaced`, which a repeated join returns again."""
 TWO_HOSTS: Final = "two_hosts"
 """Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
 LEFT: Final = "left"

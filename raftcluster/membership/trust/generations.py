@@ -165,7 +165,7 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
         # A joiner retries its request after a crash or a lost answer. It is already admitted, so the retry succeeds
         # even if its token has since expired.
         return _admitted_generation(tables, node_id, name, host, port)
-    _check_token_usable(token, time)
+    check_token_usable(token, time)
 
     if tables.get(MEMBERS, node_id.encode()) is not None:
         raise rejected(
@@ -205,7 +205,7 @@ def _check_invited(tables: ClusterTables, token_id: str, name: str) -> Invitatio
     return token
 
 
-def _check_token_usable(token: Invitation, time: int) -> None:
+def check_token_usable(token: Invitation, time: int) -> None:
     """Raise `Rejected` if the token is used up, revoked or expired."""
     token_id = token.token_id
     if token.used_by is not None:

@@ -16,11 +16,14 @@ from raftcluster.extension import TickHost
 from raftcluster.internal import limits
 from raftcluster.internal.merging import BATCH_BYTES, all_rows
 from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.lists.file_tables import read_files, read_parts
+from raftcluster.mail.greylist.lists.machine import read_entries
 from raftcluster.mail.greylist.machine.aliases import ALIASES
 from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord
-from raftcluster.mail.greylist.machine.machine import NAME
+from raftcluster.mail.greylist.machine.machine import NAME, read_settings
 from raftcluster.mail.greylist.machine.record import RECORDS
 from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
+from raftcluster.mail.greylist.machine.settings import Settings
 
 COMMANDS_IN_FLIGHT: Final = 4
 """Enough to share the cost of a log entry, and few enough that checks do not wait long behind them."""
@@ -31,6 +34,25 @@ def merge_commands(tables: ReadTables) -> Iterator[Value]:
     yield from _commands("merge", ([key, 0, row] for key, row in all_rows(tables, RECORDS)))
     yield from _commands("clients", ([key, _client_copy(row)] for key, row in all_rows(tables, CLIENTS)))
     yield from _commands("aliases", ([alias, key] for alias, key in all_rows(tables, ALIASES)))
+
+
+def configured_items(greylist: ReadTables, lists: ReadTables, time: int) -> Iterator[tuple[str, str, Value]]:
+    """Yield the settings that differ from their defaults, and the lists. See `Merging.items_left_behind`."""
+    current = read_settings(greylist)
+    defaults = Settings()
+    for name, value in current.changes.items():
+        if getattr(current.settings, name, None) != getattr(defaults, name, None):
+            yield "greylist settings", name, value
+    after = b""
+    while True:
+        entries, after = read_entries(lists, after, limits.SCAN_ROWS)
+        if not entries:
+            break
+        for entry in entries:
+            if entry.alive(time):
+                yield "list entries", f"{entry.effect} {entry.kind} {entry.pattern}", entry.expires
+    for file in read_files(lists):
+        yield "list files", file.name, [*read_parts(lists, file.version)]
 
 
 def submit_all(host: TickHost, commands: Sequence[Value]) -> None:

@@ -1,0 +1,120 @@
+"""Lists the data that a host does not bring into another cluster: its settings, list entries and objects.
+
+Each item has a digest of its content, without authors and times, by which two clusters are compared (see
+`membership.joining.comparison`). Values never leave this module, because they may be secret.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient
+from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.socket_path import socket_at
+from raftcluster.codec import Value, pack, unpack
+from raftcluster.config import machine as config
+from raftcluster.internal.host import Host
+from raftcluster.internal.machines.all_rows import ALL_ROWS
+from raftcluster.internal.merging import Merging, all_rows
+from raftcluster.internal.system.directory_owner import refuse_foreign_links
+from raftcluster.lifecycle.machine_set import MachineSet
+from raftcluster.machine import ReadTables, StateMachine
+from raftcluster.membership.joining.comparison import Inventory
+from raftcluster.membership.state.tables import ClusterTables
+from raftcluster.objects.replicated import Replicated
+from raftcluster.objects.row_format import HEAD, ROWS, VALUE_IN_ROW
+
+CALL: Final = "inventory"
+"""The call of the control socket that returns the inventory of a running node."""
+COMPARED_ROWS: Final = 10_000
+"""Maximum number of rows that are read of one object. A larger object counts as different."""
+_DIGEST_BYTES: Final = 16
+
+
+def read_inventory(
+    tables_of: Callable[[str], ReadTables], time: int, machines: MachineSet, extensions: Iterable[object]
+) -> Inventory:
+    """Return the inventory of the tables, at the cluster time `time`."""
+    inventory: dict[str, dict[str, bytes]] = {}
+    for kind, name, content in _items(tables_of, time, machines, extensions):
+        inventory.setdefault(kind, {})[name] = hashlib.sha256(pack([kind, name, content])).digest()[:_DIGEST_BYTES]
+    return inventory
+
+
+def read_running(host: Host, machines: MachineSet, extensions: Iterable[object]) -> Inventory:
+    """Return the inventory of the running node `host`, without holding up its tick thread for more than a page."""
+    time = host.query("cluster", lambda tables, now: now)
+    return read_inventory(lambda machine: _RunningTables(host, machine), time, machines, extensions)
+
+
+def ask_running(path: Path) -> Inventory:
+    """Return the inventory of the node that serves the control socket in `path`. Raises `NotRunning` if none does."""
+    socket = path / "control.sock"
+    refuse_foreign_links(path, [socket])
+    inventory: Inventory = _SingleCalls(socket_at(str(path), socket.name), ANSWER_SECONDS).call(CALL)
+    return inventory
+
+
+def _items(
+    tables_of: Callable[[str], ReadTables], time: int, machines: MachineSet, extensions: Iterable[object]
+) -> Iterator[tuple[str, str, Value]]:
+    for key, row in config.read_values(tables_of(config.NAME), ""):
+        _, kind, content, *_ = unpack(row)
+        yield "config", key, [kind, content]
+    for each in extensions:
+        if isinstance(each, Merging):
+            yield from each.items_left_behind(tables_of, time)
+    running = machines.schemas(ClusterTables(tables_of("cluster")).enabled())
+    for machine in machines.versions:
+        if machine.name in machines.embedded and running.get(machine.name) == machine.schema:
+            rows = list(islice(_row_digests(machine, tables_of(machine.name), time), COMPARED_ROWS + 1))
+            if rows:
+                is_complete = len(rows) <= COMPARED_ROWS
+                yield "objects", machine.name, b"".join(rows) if is_complete else secrets.token_bytes(_DIGEST_BYTES)
+
+
+def _row_digests(machine: StateMachine, tables: ReadTables, time: int) -> Iterator[bytes]:
+    """Yield a digest for each row that the application has stored, and that has not expired."""
+    if isinstance(machine, Replicated):
+        for key, row in all_rows(tables, ROWS):
+            expires, *_ = HEAD.unpack_from(row)
+            if not 0 < expires <= time:
+                yield hashlib.sha256(pack([key, row[VALUE_IN_ROW]])).digest()
+    else:
+        for table in machine.tables:
+            for key, row in all_rows(tables, table):
+                yield hashlib.sha256(pack([table, key, row])).digest()
+
+
+class _RunningTables:
+    """The `ReadTables` of a running node's state machine, in which each read is a query of its own."""
+
+    def __init__(self, host: Host, machine: str) -> None:
+        self._host = host
+        self._machine = machine
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        return self._host.query(self._machine, lambda tables, now: tables.get(table, key))
+
+    def scan(
+        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = ALL_ROWS
+    ) -> list[tuple[bytes, bytes]]:
+        return self._host.query(self._machine, lambda tables, now: tables.scan(table, start, stop, limit))
+
+
+class _SingleCalls(NodeClient):
+    """Makes each call on a connection of its own."""
+
+    def connection(self) -> NodeConnection:
+        return NodeConnection(self.path, reconnects=False)
+
+    def release(self, connection: NodeConnection) -> None:
+        connection.drop()
+
+    def patience(self, seconds: float | None = None) -> float:
+        return ANSWER_SECONDS if seconds is None else seconds
