@@ -74,6 +74,8 @@ def _losses(path: Path, node: LocalNode) -> list[str]:
         if not node.knows_removal:
             loss += "; whatever no other member has is lost, which is everything if this is the last member"
         losses.append(loss)
+    for backup in node.backups:
+        losses.append(f"the backup {backup}, which is the only copy of all that this host had before it joined")
     return [*losses, *held_mail_losses(path)]
 
 

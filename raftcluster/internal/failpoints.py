@@ -67,6 +67,7 @@ NAMES: Final = {
     "recover.tables.before": "the new certificates exist, and the tables are those of the former cluster",
     "recover.tables.after": "the tables are those of the new cluster, and the log is not",
     "recover.identity": "node.json names the new cluster, and the former keys still exist",
+    "restore.emptied": "a joiner that returns to its backup has neither a log nor tables",
     "leave.marker": "the node is a cluster of one, and its directory is still marked",
 }
 """Each failpoint's name, and the state of the node when it is reached."""

@@ -47,7 +47,7 @@ from raftcluster.internal.system.launcher import local_command, this_host_comman
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.api import administer, check_note, facts_of, read
-from raftcluster.membership.changes.removal import Quorum, check_nobody_away
+from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import ClusterView
@@ -55,10 +55,9 @@ from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.division import Divisible
-from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone
+from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone, signatures_awaited
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
-from raftcluster.membership.trust.manifests import is_endorsed, majority
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DESTROYED, DataDirectory, archive, node_names, refusals, replace_file
 from raftcluster.transport.handshake import JOIN
@@ -180,7 +179,6 @@ class ClusterDestruction:
         if view.destruction is not None:
             return
         quorum = self._quorum()
-        check_nobody_away(view, quorum, "the tombstone")
         # The chain may still name a voter that was just removed, so a quorum can commit a decision that it cannot sign.
         if quorum.has_quorum() and view.head is not None and not self._can_sign(view):
             absent = view.chain_voters().keys() - quorum.up
@@ -222,7 +220,6 @@ class ClusterDestruction:
             if marked := cleanup.find_marker(self._directory.path):
                 return marked.event_id
             if keep_data:
-                facts_of(read(self._host))  # A node without any state has nothing to keep.
                 marker = cleanup.find_leave_marker(self._directory.path)
                 event_id = (marker or mark_leaving(self._directory, reason, author)).event_id
             else:
@@ -248,6 +245,8 @@ class ClusterDestruction:
                 return
             destroy = local_command(self._directory.path, "destroy")
             remedy = f"the cluster is being destroyed, including this host: run {destroy} to wait for that"
+        elif len(view.live()) > 1 and self._quorum().voters == {self._host.id}:
+            remedy = "it is the only voter: run this command again with --every-node instead of --this-host"
         elif len(view.live()) == 1:
             remedy = "it is the only member: run this command again without --this-host"
         text = f"{name} is a working member of cluster {node['cluster']}"
@@ -265,9 +264,10 @@ class ClusterDestruction:
         return read(self._host) if self._quorum().has_quorum() else None
 
     def _can_sign(self, view: ClusterView) -> bool:
-        """Return True if a majority of the tombstone's signers is up or has already signed."""
+        """Return True if enough of the tombstone's signers are up or have already signed."""
         signed = view.destruction.signatures if view.destruction else {}
-        return is_endorsed(view.chain_voters(), {*self._quorum().up, *signed})
+        quorum = self._quorum()
+        return len(view.chain_voters().keys() & {*quorum.up, *signed}) >= signatures_awaited(view, quorum.voters)
 
     def plan(self, *, keep_software: bool = False, keep_data: bool = False) -> list[dict[str, Value]]:
         """Implement `Teardown.plan`."""
@@ -343,7 +343,7 @@ class ClusterDestruction:
         return {
             "event_id": decided.event_id,
             "signed": [names.get(each, each) for each in signed],
-            "needed": majority(len(manifest.voters)),
+            "needed": signatures_awaited(view, self._quorum().voters),
             "recorded": [names.get(each, each) for each in decided.recorded],
             "missing": sorted(each.name for each in live.values() if each.node_id not in decided.recorded),
             "tombstone": str(Archive(archive(self._directory.path)).tombstone(facts.cluster_id)),

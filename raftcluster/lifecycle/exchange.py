@@ -109,6 +109,11 @@ def backup_name(old: Mapping[str, Any]) -> str:
     return f"{FORMER}/{old['cluster_id']}.backup"
 
 
+def backups(path: Path) -> list[Path]:
+    """Return the backups of all former clusters in the data directory `path`. See `backup_name`."""
+    return sorted(path.glob(f"{FORMER}/*.backup"))
+
+
 def _keep_saved(directory: DataDirectory, old: Mapping[str, Any], saved: Path) -> None:
     if exists(saved / BACKUP):
         _rename(saved / BACKUP, directory.path / backup_name(old))

@@ -3,10 +3,14 @@
 The node gets here like any node that is torn down, but with another marker (`cleanup.mark_leaving`). Once it has
 stopped, `finish` deletes its firewall table and converts it by the steps of a recovery. The marker is removed last, so
 after a crash the node's next start, or the same command, finishes the work.
+
+A joiner may leave before the cluster's state has arrived. If it has joined with `keep_data`, it returns to the backup
+that the join has made. Its held messages need not be restored, because the join has left their files in place.
 """
 
 from __future__ import annotations
 
+import shutil
 import threading
 import time
 from collections.abc import Sequence
@@ -25,17 +29,18 @@ from raftcluster.internal.system.directory_owner import as_owner, as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import Launcher, lock_holder
 from raftcluster.lifecycle import destruction, teardown_watch
-from raftcluster.lifecycle.backup import recovery
-from raftcluster.lifecycle.backup.offline import RECOVER, check_finished
+from raftcluster.lifecycle.backup import recovery, restore
+from raftcluster.lifecycle.backup.file import Summary, summarize
+from raftcluster.lifecycle.backup.offline import RECOVER, RESTORE, check_finished
 from raftcluster.lifecycle.last_failure import forget_failure
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
-from raftcluster.membership.joining.node_record import LEFT, has_mail
+from raftcluster.membership.joining.node_record import FORMER_BACKUP, LEFT, has_mail
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.migration import Migration
-from raftcluster.storage.directory import LEAVE, DataDirectory, archive
+from raftcluster.storage.directory import LEAVE, MERGE, DataDirectory, archive
 
 
 class Application(NamedTuple):
@@ -64,8 +69,11 @@ def leave(
             chosen = choose_extensions(application.load_mail, has_mail(node), application.extensions)
             machines = MachineSet(application.machines, chosen)
             # Nothing is decided before it is certain that this application can convert the data.
-            if recovery.count_former_members(directory, machines, application.features) == 0 and LEFT in node:
+            members = recovery.known_members(directory, machines, application.features)
+            if members == {node["node_id"]} and LEFT in node:
                 return str(node[LEFT]["event_id"])
+            if node["node_id"] not in members:
+                _former_backup(directory, node)
             marker = destruction.mark_leaving(directory, reason, author)
         _convert(directory, marker, application, system_log, None)
         return marker.event_id
@@ -96,12 +104,34 @@ def _convert(
             destruction.remove_firewall(node, recorder, nft)
         (directory.path / FIREWALL_FILE).unlink(missing_ok=True)
         chosen = choose_extensions(application.load_mail, has_mail(node), application.extensions)
+        _return_to_backup(directory, node, MachineSet(application.machines, chosen), application.features)
         recovery.continue_alone(directory, marker, application.machines, chosen, application.features, system_log)
     forget_failure(directory.path)
     # The event log stays in the directory, so its copy in the archive would be read twice.
     Archive(archive(directory.path)).events(marker.cluster_id).unlink(missing_ok=True)
     failpoints.reach("leave.marker")
     directory.remove(LEAVE)
+
+
+def _return_to_backup(
+    directory: DataDirectory, node: dict[str, Any], machines: MachineSet, features: Sequence[str] | None
+) -> None:
+    """If the node's state ends before its own admission, replace that state with the backup from its join, if any."""
+    if FORMER_BACKUP not in node or exists(directory.path / RECOVER):
+        return
+    is_begun = exists(directory.path / RESTORE)
+    if not is_begun and node["node_id"] in recovery.known_members(directory, machines, features):
+        return
+    if backup := _former_backup(directory, node):
+        restore.replace_state(directory, backup)
+        shutil.rmtree(directory.path / MERGE / backup.cluster_id, ignore_errors=True)  # The backup has the same data.
+
+
+def _former_backup(directory: DataDirectory, node: dict[str, Any]) -> Summary | None:
+    """Verify the backup from the node's join. Return None if there is none, or if the operator has deleted it."""
+    if FORMER_BACKUP in node and exists(file := directory.path / node[FORMER_BACKUP]):
+        return summarize(file)
+    return None
 
 
 @as_reader()

@@ -231,10 +231,9 @@ def test_stopped_host_can_rejoin_a_recovered_cluster(hosts: Hosts) -> None:
     hosts.stop("mx1")
     step = hosts.wait_for_step("mx2", START)
     assert hosts.step("mx1")["command"] == START
-    for command in (["destroy", "--dry-run"], ["certs", "rotate"]):
-        refused = run(hosts.folder / "mx2", *command)
-        assert refused.returncode == 5
-        assert "mx1 has given up its vote" in refused.stderr
+    refused = run(hosts.folder / "mx2", "certs", "rotate")
+    assert refused.returncode == 5
+    assert "mx1 has given up its vote" in refused.stderr
 
     hosts.run_step(step["if_gone"])
     hosts.start("mx1")

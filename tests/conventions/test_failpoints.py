@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from raftcluster.internal import failpoints
-from tests.lifecycle.crash_points import CRASHED_AT, LEAVING, MERGED, MOVE
+from tests.lifecycle.crash_points import CRASHED_AT, EMPTIED, LEAVING, MERGED, MOVE
 from tests.node.crash_cases import CASES
 from tests.support import checkout
 
@@ -32,4 +32,4 @@ def test_every_failpoint_occurs_exactly_once_in_the_source() -> None:
 
 
 def test_every_failpoint_has_a_crash_test() -> None:
-    assert {case.name for case in CASES} | CRASHED_AT | {MERGED, MOVE, *LEAVING} == set(failpoints.NAMES)
+    assert {case.name for case in CASES} | CRASHED_AT | {EMPTIED, MERGED, MOVE, *LEAVING} == set(failpoints.NAMES)

@@ -12,5 +12,6 @@ WIPING = (
 CRASHED_AT = {*STEPS, *(each.partition(":")[0] for each in WIPING)}
 LEAVING = ("recover.decided", "recover.tables.before", "recover.tables.after", "recover.identity", "leave.marker")
 
+EMPTIED = "restore.emptied"
 MOVE = "rejoin.move"
 MERGED = "merge.part"

@@ -26,7 +26,7 @@ from raftcluster.membership.state.tables import MAX_INVITATIONS
 from raftcluster.notifications import machine as notifications_machine
 from tests.long.fuzz.surfaces.cluster import FACTS, FOUNDER, GENESIS
 from tests.long.fuzz.surfaces.lists import PATTERNS
-from tests.support.cluster_log import Log
+from tests.support.cluster_log import Log, trust_command
 from tests.support.cluster_log import key as public_key
 
 
@@ -312,6 +312,19 @@ def cluster_dismantling_too_late() -> Entries:
     yield [["destroy", "event-2", FACTS[1], True, "", False], _dismantle()]
 
 
+def cluster_removal_of_a_stopped_partner() -> Entries:
+    """Yield the removal of one of two voters, with a `switch` before and after the other's endorsement."""
+    log = _two_voters()
+    log.apply("leaving", "id-2")
+    number = log.apply("removed", "id-2")
+    log.apply("csr", number, "id-1", b"csr-1")
+    log.mint()
+    yield from ([unpack(each)] for each in log.commands)
+    yield [["switch", number]]
+    yield [trust_command(log.view, "id-1")]
+    yield [["switch", number]]
+
+
 def notifications_escalation() -> Entries:
     """Yield each severity under a key that is open with each other one."""
     yield []  # The features apply from the second entry on.
@@ -434,5 +447,6 @@ OF_ADDITIONS = (
     quarantine_division,
     quarantine_chosen_ids,
     quarantine_fingerprints,
+    cluster_removal_of_a_stopped_partner,
 )
 """The scenarios of what the last release has added."""

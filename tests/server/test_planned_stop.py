@@ -98,11 +98,9 @@ def test_administrative_changes_are_blocked_while_a_host_is_stopped(
     node = two.nodes[0]
     away = two.nodes[1].name
     stop(two, 1)
-    for name in (away, node.name):
-        with pytest.raises(TryAgain, match=f"{away} has given up its vote for a stop, and the removal"):
-            node.members.remove(name)
-    with pytest.raises(TryAgain, match="the tombstone needs both hosts"):
-        node.destroy(node._facts["cluster"], every_node=True)
+    with pytest.raises(TryAgain, match=f"{away} has given up its vote for a stop, and the removal") as refused:
+        node.members.remove(node.name)
+    assert f"members remove {away}" in refused.value.remedy
 
     before = node.members.get(away).generation
     with monkeypatch.context() as patch:

@@ -207,7 +207,7 @@ class StoppedNode(Closing):
         tables.put(FACTS, b"revision", pack(revision))
         skip_tokens(overlay.view(LeaseMachine.name, LeaseMachine.tables), abs(wall - self._last_stamp))
         overlay.commit()
-        index, term = self.last
+        index, term = max(self.last, (1, 0))  # The engine begins every log with this entry.
         self.anchor = Anchor(index + 1, self.term + 1, NO_OP, term, (node_id,), now)
         unit = overlay.freeze(self.anchor.index, self.anchor.encode())
         machine_record.write(self._directory, self._record)

@@ -15,7 +15,7 @@ A recovery has these steps:
 Every step is idempotent, so calling `recover` again completes an interrupted recovery.
 
 A node that leaves its cluster with its data takes the same steps (`continue_alone`). It signs no statement and gives up
-no member, because its cluster does not replace the former one.
+no member, because its cluster does not replace the former one. Such a node may have no state at all.
 
 Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
@@ -59,7 +59,7 @@ from raftcluster.membership.joining.node_record import LEFT, TWO_HOSTS, has_mail
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.state.audit_trail import attributed
-from raftcluster.membership.state.records import ClusterFacts, Member, rejected
+from raftcluster.membership.state.records import SCHEMA, ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.cleanup import LeaveMarker
 from raftcluster.membership.teardown.division import Divisible
@@ -326,12 +326,10 @@ def recover(
             return replace(_execute(directory, node, state, decision, chosen, outlet), possible_loss=possible_loss)
 
 
-def count_former_members(directory: DataDirectory, machines: MachineSet, features: Sequence[str] | None) -> int:
-    """Return how many other members the node's cluster has had. Raises the errors of `preview`."""
+def known_members(directory: DataDirectory, machines: MachineSet, features: Sequence[str] | None) -> set[str]:
+    """Return the ids of all present and former members in the node's state. Raises the storage errors of `preview`."""
     with _open(directory, directory.read_node(), machines, features) as state:
-        view = state.view()
-        _facts(directory, view)
-        return len(view.members) - 1
+        return set(state.view().members)
 
 
 def continue_alone(
@@ -373,6 +371,14 @@ def _facts(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
             remedy="use another survivor, or a backup: raftcluster restore",
         )
     return view.facts
+
+
+def _own_facts(node: dict[str, Any]) -> ClusterFacts:
+    """Return the facts of the node's cluster as its admission has left them in node.json."""
+    realm = node.get("realm", "standalone")
+    return ClusterFacts(
+        node["cluster_id"], node["cluster"], node["lab"], node["product"], SCHEMA, realm, node["founder"]
+    )
 
 
 def _decide(
@@ -427,9 +433,13 @@ def _decide(
 
 def _new_decision(directory: DataDirectory, node: dict[str, Any], state: StoppedNode, why: list[str]) -> dict[str, Any]:
     view = state.view()
-    facts = _facts(directory, view)
-    keystore = Keystore(directory, facts.cluster_id, node["node_id"])
-    others = [each for each in view.live().values() if each.node_id != node["node_id"]]
+    keystore = Keystore(directory, node["cluster_id"], node["node_id"])
+    if view.facts is not None and view.facts.cluster_id == node["cluster_id"]:
+        facts = view.facts
+        others = [each for each in view.live().values() if each.node_id != node["node_id"]]
+    else:  # A joiner leaves before its first state has arrived. Its tables are empty, or those of its backup.
+        facts = _own_facts(node)
+        others = []
     return {
         "cluster_id": str(uuid.uuid4()),
         "former": facts.values(),
@@ -634,7 +644,7 @@ def _execute(
     keystore = Keystore(directory, facts.cluster_id, me)
     left = decision[LEFT]
     failpoints.reach("recover.decided")
-    if _facts(directory, view).cluster_id != facts.cluster_id:
+    if view.facts is None or view.facts.cluster_id != facts.cluster_id:
         if member := view.members.get(me):
             name, address, product = member.name, (member.host, member.port), member.product
         else:  # The node had not caught up with its own admission.

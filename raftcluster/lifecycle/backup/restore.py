@@ -29,6 +29,7 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
+from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.system.directory_owner import as_owner
@@ -56,7 +57,7 @@ from raftcluster.membership.state.tables import check_address, check_name
 from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.migration import Migration
-from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.directory import STARTED, DataDirectory, sync_directory
 from raftcluster.storage.ports import Chunk
 from raftcluster.storage.tables import LmdbTableStore
 from raftcluster.transport.handshake import NAME_THE_APP
@@ -314,11 +315,30 @@ def _check(summary: Summary, product: str, machines: MachineSet, features: Seque
 
 def _clear(directory: DataDirectory) -> None:
     """Record that a restore has started, and delete anything left by an interrupted one."""
+    _begin(directory, [directory.tables, directory.log, directory.path / "certificates"])
+    (directory.path / "node.json").unlink(missing_ok=True)
+
+
+def _begin(directory: DataDirectory, folders: Sequence[Path]) -> None:
     directory.write(RESTORE, json.dumps({"begun_at": int(time.time())}).encode())
-    for folder in (directory.tables, directory.log, directory.path / "certificates"):
+    for folder in folders:
         for each in folder.iterdir():
             shutil.rmtree(each) if is_dir(each) else each.unlink()
-    (directory.path / "node.json").unlink(missing_ok=True)
+        sync_directory(folder)
+
+
+def replace_state(directory: DataDirectory, backup: Summary) -> None:
+    """Replace a stopped node's log and tables with the rows of a backup. Its identity and its other files stay.
+
+    The caller must keep the node from starting until it has founded a new cluster on these rows, and must repeat the
+    call as long as restore.json exists.
+    """
+    _begin(directory, [directory.tables, directory.log])
+    failpoints.reach("restore.emptied")
+    (directory.path / STARTED).unlink(missing_ok=True)  # Otherwise the empty log would count as lost.
+    machine_record.write(directory, machine_record.MachineRecord(backup.schema))
+    install(directory, backup.path, backup.sha256, kinds={})
+    directory.remove(RESTORE)
 
 
 def install(

@@ -13,7 +13,8 @@
 
 If the other members are too few to endorse that generation without the member, `removed` starts the generation
 immediately. The member endorses it, and is removed when the generation enters the `switch` phase (see
-`trust.generations`). The member's links stay up until then, because commits may need them.
+`trust.generations`). The member's links stay up until then, because commits may need them. Of two voters, the one that
+stays does without that endorsement if its partner is down (see `trust.manifests.is_endorsed_by_survivor`).
 
 The manifest chain names the member until that generation is endorsed. Meanwhile the others may need more voters to
 endorse than to commit. For example, after one of four voters is removed, two of the remaining three can commit, but all
@@ -38,6 +39,7 @@ from typing import Final, Literal
 from raftcluster.codec import Value, pack
 from raftcluster.errors import InProgress, Rejected
 from raftcluster.internal.error_classes import try_again
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
@@ -149,6 +151,16 @@ class Quorum:
         return ", ".join(sorted(names.get(node_id, node_id) for node_id in nodes - self.up))
 
 
+def is_removable_partner(view: ClusterView, quorum: Quorum, node_id: str) -> bool:
+    """Return True if the member has given up its vote for a planned stop, and the only voter can remove it alone.
+
+    A generation that was minted before that stop cannot be aborted, and goes on waiting for the member.
+    """
+    is_away = any(member.node_id == node_id for member in view.away(quorum.voters))
+    is_awaited = view.pending is not None and view.pending.phase != "collect"
+    return is_away and not is_awaited and len(view.chain_voters()) == 2 and CONSISTENT_RESULTS in view.enabled
+
+
 def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
     """Raise `Rejected` if one of two voters has given up its vote for a planned stop.
 
@@ -156,12 +168,15 @@ def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
     """
     for member in view.away(quorum.voters):
         (partner,) = (view.members[node_id].name for node_id in quorum.voters)
+        if is_removable_partner(view, quorum, member.node_id):
+            way_out = f"run raftcluster members remove {member.name}"
+        else:
+            way_out = f"stop the node of {partner}, and run raftcluster recover there"
         raise try_again(
             "endorsement-needed",
             f"{member.name} has given up its vote for a stop, and {change} needs both hosts",
             subject=member.name,
-            remedy=f"if {member.name} has intact data, start it, and try again when it votes; "
-            f"otherwise, stop the node of {partner}, and run raftcluster recover there",
+            remedy=f"if {member.name} has intact data, start it, and try again when it votes; otherwise, {way_out}",
         )
 
 

@@ -369,7 +369,7 @@ class Reconciler(Background):
             caught_up=status.caught_up if status.leader else (),
             spare=self._keystore.spare(),
             destroying_s=0.0 if self._destroying_since is None else now - self._destroying_since,
-            **self._destruction_recorder.local(view),
+            **self._destruction_recorder.local(view, status.voters),
         )
 
     def _configure_links(self, view: ClusterView) -> None:

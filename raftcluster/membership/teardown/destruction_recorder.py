@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from raftcluster.codec import Value
@@ -16,10 +16,16 @@ from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.division import Divisible
-from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, Tombstone, signature
+from raftcluster.membership.teardown.tombstone import (
+    Archive,
+    DestructionStatement,
+    Tombstone,
+    signature,
+    signatures_awaited,
+)
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
-from raftcluster.membership.trust.manifests import ManifestLink, is_endorsed
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.storage.directory import (
     DataDirectory,
     archive,
@@ -58,8 +64,8 @@ class DestructionRecorder:
         self._divisibles = divisibles
         self._recorded = False
 
-    def local(self, view: ClusterView) -> dict[str, Any]:
-        """Return the fields of `reconciliation.actions.NodeState` that concern the destruction."""
+    def local(self, view: ClusterView, voters: Collection[str]) -> dict[str, Any]:
+        """Return the fields of `NodeState` that concern the destruction. `voters` are the Raft engine's voters."""
         if view.destruction is None or view.head is None or view.facts is None:
             return {}
         manifest = view.head.content()
@@ -70,7 +76,7 @@ class DestructionRecorder:
         self._recorded = self._recorded or own_archive.holds(view.facts.cluster_id, event_id)
         return {
             "signed": self._node_id in signed,
-            "endorsed": is_endorsed(manifest.voters, signed),
+            "endorsed": self._recorded or len(signed) >= signatures_awaited(view, voters),
             "recorded": self._recorded,
         }
 

@@ -1,5 +1,8 @@
 """Tombstones: proof that a cluster was destroyed, signed by a majority of the voters with their node keys.
 
+Of two voters, one signature is enough, so that a cluster can end while one is switched off. The reasons are those of
+`trust.manifests.is_endorsed_by_survivor`.
+
 A tombstone is public and can be verified offline. It carries the manifest chain, which a node that was down follows
 from the last manifest that it knows, however many generations it missed. Each host keeps the tombstone in an archive,
 which is normally outside the data directory:
@@ -15,7 +18,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
@@ -149,7 +152,7 @@ class Tombstone:
         """Verify that the tombstone proves the destruction of the cluster `cluster_id`, and return its statement.
 
         The chain is followed from the trusted link `known`. Raises `Rejected` with the code `tombstone-other` (it is
-        for another cluster), `tombstone-unsigned` (signed by less than a majority), or a code from
+        for another cluster), `tombstone-unsigned` (signed by too few voters), or a code from
         `trust.manifest_chain` if the chain does not follow from `known`.
         """
         statement = self.content()
@@ -167,7 +170,7 @@ class Tombstone:
                 "tombstone-unsigned", "the tombstone's chain does not match its statement", subject="tombstone"
             )
         count = len(signers(manifest, self.statement, self.signatures))
-        needed = majority(len(manifest.voters))
+        needed = 1 if len(manifest.voters) == 2 else majority(len(manifest.voters))
         if count < needed:
             raise rejected(
                 "tombstone-unsigned",
@@ -176,6 +179,15 @@ class Tombstone:
                 remedy="ask another former member",
             )
         return statement
+
+
+def signatures_awaited(view: ClusterView, voters: Collection[str]) -> int:
+    """Return how many signatures the members collect before they act. `voters` are the Raft engine's voters.
+
+    They wait for a majority, which every release accepts, unless one of two voters is away for a planned stop.
+    """
+    named = len(view.chain_voters())
+    return 1 if named == 2 and view.away(voters) else majority(named)
 
 
 def signature(key: bytes, statement: bytes) -> list[bytes]:

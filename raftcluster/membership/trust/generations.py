@@ -37,6 +37,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.error_classes import REFUSALS
+from raftcluster.internal.machines.confinement import has_consistent_results
 from raftcluster.membership.state.features import store_reports
 from raftcluster.membership.state.records import (
     ClusterFacts,
@@ -63,7 +64,14 @@ from raftcluster.membership.state.tables import (
     check_name,
     expect,
 )
-from raftcluster.membership.trust.manifests import MANIFEST, Manifest, ManifestLink, is_endorsed, majority
+from raftcluster.membership.trust.manifests import (
+    MANIFEST,
+    Manifest,
+    ManifestLink,
+    is_endorsed,
+    is_endorsed_by_survivor,
+    majority,
+)
 
 COLLECT_TIMEOUT_MS: Final = 10_000
 """Timeout for certificate requests. A member that has not sent one by then counts as down.
@@ -691,12 +699,22 @@ def _switch(tables: WritableClusterTables, time: int, number: int) -> Value:
     pending = tables.check_pending(number)
     if pending.phase == "switch":
         return None
+    if has_consistent_results() and can_drop_partner(tables.chain_voters(), pending):
+        enter_switch(tables, time, pending)
+        return None
     if pending.phase != "trust" or not is_endorsed(tables.chain_voters(), pending.endorsements):
         raise rejected(
             "out-of-order", f"generation {number} is in phase {pending.phase} and not endorsed by a majority"
         )
     enter_switch(tables, time, pending)
     return None
+
+
+def can_drop_partner(voters: Mapping[str, bytes], pending: Generation) -> bool:
+    """Return True if the generation removes one of the chain's two `voters`, and the other one has endorsed it."""
+    if pending.phase != "trust" or not pending.leaving:
+        return False
+    return is_endorsed_by_survivor(voters, Manifest.unpack(pending.manifest).voters, pending.endorsements)
 
 
 def enter_switch(tables: WritableClusterTables, time: int, pending: Generation) -> None:

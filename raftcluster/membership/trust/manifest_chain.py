@@ -15,7 +15,7 @@ from itertools import pairwise
 
 from raftcluster.errors import Rejected
 from raftcluster.membership.state.records import rejected
-from raftcluster.membership.trust.manifests import Manifest, ManifestLink, endorsed, majority
+from raftcluster.membership.trust.manifests import Manifest, ManifestLink, endorsed, is_endorsed_by_survivor, majority
 from raftcluster.transport.certificates import (
     certificate_hash,
     key_fingerprint,
@@ -94,7 +94,7 @@ def endorsers(link: ManifestLink, known: Manifest) -> list[str]:
 
 
 def _check_succession(previous_link: ManifestLink, link: ManifestLink) -> None:
-    """Raise `Rejected` unless `link` follows the previous link and is endorsed by a majority of that link's voters."""
+    """Raise `Rejected` unless `link` follows the previous link, and enough of that link's voters endorse it."""
     previous = previous_link.content()
     manifest = link.content()
     if manifest.cluster_id != previous.cluster_id:
@@ -110,7 +110,7 @@ def _check_succession(previous_link: ManifestLink, link: ManifestLink) -> None:
         raise _broken(manifest, "amends another generation")
     endorser_ids = endorsers(link, previous)
     needed = majority(len(previous.voters))
-    if len(endorser_ids) < needed:
+    if len(endorser_ids) < needed and not is_endorsed_by_survivor(previous.voters, manifest.voters, endorser_ids):
         raise rejected(
             "chain-unendorsed",
             f"generation {manifest.generation} is endorsed by {len(endorser_ids)} of {len(previous.voters)} previous "

@@ -4,7 +4,8 @@ A root's key is deleted at the start of its generation, so it cannot sign the ne
 
 * the *manifest* of a generation is signed with its root's key, inside the child process that mints the generation, so
   that each root has only one manifest;
-* a majority of the voters named by the **previous** link endorse the manifest with their node keys.
+* a majority of the voters named by the **previous** link endorse the manifest with their node keys. The one exception
+  is a manifest that drops one of two voters (`is_endorsed_by_survivor`).
 
 A link without a root is an *amendment*: the same generation with different voters. Without amendments, a cluster that
 has grown could no longer replace its roots once its original members were gone. `manifest_chain` verifies a chain.
@@ -112,6 +113,17 @@ def majority(voters: int) -> int:
 def is_endorsed(voters: Collection[str], endorsers: Collection[str]) -> bool:
     """Return True if a majority of `voters` is among `endorsers`."""
     return len(set(voters) & set(endorsers)) >= majority(len(voters))
+
+
+def is_endorsed_by_survivor(voters: Collection[str], next_voters: Collection[str], endorsers: Collection[str]) -> bool:
+    """Return True if a manifest drops one of two `voters`, and the other one is among `endorsers`.
+
+    That is enough, or a partner that was switched off could never be removed. The two voters cannot drop each other,
+    because a node endorses only what is committed, and a voter commits alone only after its partner has lost its vote.
+    Nor does a thief gain by it: a node that still knows both voters would link with the stolen key anyway.
+    """
+    survivors = set(voters) & set(next_voters)
+    return len(voters) == 2 and len(survivors) == 1 and survivors <= set(endorsers)
 
 
 def are_signatures(signatures: Mapping[Value, Value]) -> bool:
