@@ -1,8 +1,8 @@
 """Run the quick tests as a newcomer does: `./run test download [PYTEST ARGUMENTS]`, as root.
 
 The copy has no .git, and like an extracted zip file it has no executable bits and no symbolic links. It gets a plain
-virtual environment with only the extra `test`. An unprivileged user then runs `pytest`, and has only the programs that
-every Debian has, which do not include a compiler.
+virtual environment of the oldest supported Python, with only the extra `test`. An unprivileged user then runs `pytest`,
+and has only the programs that every Debian has, which do not include a compiler.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def link_essential_programs(folder: Path) -> None:
         (folder / name).symlink_to(program)
 
 
-def main() -> int:
+def main(python: str, *arguments: str) -> int:
     with tempfile.TemporaryDirectory(prefix="download-") as folder:
         home = Path(folder)
         source, venv, programs = home / "raftcluster-main", home / "venv", home / "bin"
@@ -47,15 +47,15 @@ def main() -> int:
         path = f"{venv / 'bin'}:{programs}"
 
         # Root installs, because the settings that let pip reach an index may be private. The pins keep CI repeatable.
-        subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+        subprocess.run([python, "-m", "venv", venv], check=True)
         pins = dict.fromkeys(("PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"), "constraints.txt")
         install = ["pip", "install", "--quiet", "--disable-pip-version-check", "--editable", ".[test]"]
         subprocess.run(install, cwd=source, env=os.environ | pins | {"PATH": path}, check=True)
         subprocess.run(["chown", "--recursive", "--no-dereference", f"{NOBODY}:{NOBODY}", home], check=True)
 
         environment = {"HOME": folder, "TMPDIR": tempfile.gettempdir(), "PATH": path, "LANG": "C.UTF-8"}
-        return subprocess.run([*AS_NOBODY, "pytest", *sys.argv[1:]], cwd=source, env=environment).returncode
+        return subprocess.run([*AS_NOBODY, "pytest", *arguments], cwd=source, env=environment).returncode
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(*sys.argv[1:]))

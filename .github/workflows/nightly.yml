@@ -32,8 +32,3 @@ jobs:
             ln -s /opt/python$version/bin/python$version /usr/local/bin/
           done
       - run: ./run nightly
-      - uses: actions/upload-artifact@v7
-        if: always()
-        with:
-          name: nightly-results
-          path: tests/nightly/results.json

@@ -9,23 +9,22 @@ import sys
 import pytest
 
 from raftcluster import native
-from tests.changed.selection import CONTRACTS
 from tests.released.releases import environment
 from tests.support import checkout
 
 GUIDE = (checkout.ROOT / "contributing/greylist-rules.md").read_text()
 EXAMPLE_TESTS = "tests/mail/greylist/test_exemptions.py"
+CONTRACTS = """
+    tests/conventions/test_docs.py tests/native/test_packing.py tests/node/test_status_keys.py
+    tests/library/test_one_api.py tests/library/test_public_names.py tests/library/test_signatures.py
+    tests/released/test_replicated.py tests/released/test_surface.py tests/server/test_call_tables.py
+""".split()
+"""The tests outside the greylist that a new rule can fail."""
 UNAFFECTED = (
-    "tests/conventions/test_failpoints.py",
-    "tests/conventions/test_imports.py",
-    "tests/conventions/test_rules.py",
-    "tests/conventions/test_threads.py",
-    "tests/server/test_rights.py",
-    "tests/released/test_stored.py",
     "tests/released/test_replicated.py::test_object_logs_from_past_releases_replay_identically",
     "tests/released/test_replicated.py::test_recorded_logs_cover_every_released_command",
 )
-"""Contract tests that a new rule cannot fail: those of the code's structure, rights, objects and recorded files."""
+"""Costly tests in those files that it cannot fail."""
 
 
 def additions():
@@ -99,6 +98,5 @@ print(EXTENSION_STATE)
     assert "### `exempt_universities`" in (copy / "docs/reference/settings.md").read_text()
     assert "| `university` |" in (copy / "docs/reference/mail-log.md").read_text()
     options = ["--quiet", "--tb=short", "-rfp", *(f"--deselect={each}" for each in UNAFFECTED)]
-    contracts = [file for file in CONTRACTS if file not in UNAFFECTED]
-    output = run_python(copy, "-m", "pytest", *options, EXAMPLE_TESTS, *contracts)
+    output = run_python(copy, "-m", "pytest", *options, EXAMPLE_TESTS, *CONTRACTS)
     assert f"PASSED {EXAMPLE_TESTS}::test_check_accepts_exempt_mail[university" in output

@@ -13,7 +13,7 @@ import pytest
 from tests.chaos.faults import KINDS
 from tests.simulation.__main__ import CI_SEEDS
 from tests.simulation.profiles import PROFILES
-from tests.simulation.samples import EACH_NIGHT, EACH_RELEASE
+from tests.simulation.samples import EACH_NIGHT
 from tests.simulation.simulation import LIGHT
 from tests.support import checkout
 
@@ -87,9 +87,9 @@ def test_published_samples_are_those_that_are_taken() -> None:
     for line in re.findall(r"^\|.*seeds of .*", PROOFS.read_text(), re.MULTILINE):
         _, title, *sizes, _ = line.split("|")
         profiles = PROFILES if "each full profile" in title else re.findall(r"`(\w+)`", title)
-        published |= dict.fromkeys(profiles, tuple(int(size.replace(",", "").strip() or 0) for size in sizes))
+        published |= dict.fromkeys(profiles, tuple(map(int, sizes)))
     assert published == {
-        profile: (math.ceil(CI_SEEDS / len(group)), EACH_NIGHT[profile], EACH_RELEASE.get(profile, 0))
+        profile: (math.ceil(CI_SEEDS / len(group)), EACH_NIGHT[profile])
         for group in (PROFILES, LIGHT)
         for profile in group
     }

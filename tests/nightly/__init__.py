@@ -1,1 +1,1 @@
-"""The parts of `./run nightly`, and their results. The tests themselves are wherever their subject is."""
+"""The program behind `./run nightly`. The tests themselves are wherever their subject is."""

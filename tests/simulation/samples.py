@@ -1,4 +1,4 @@
-"""How many seeds of each profile are run, and when. tests/GUARANTEES.md publishes these numbers."""
+"""How many seeds of each profile are run each night. tests/GUARANTEES.md publishes these numbers."""
 
 from __future__ import annotations
 
@@ -13,6 +13,3 @@ EACH_NIGHT = {
     **dict.fromkeys(rollbacks.PROFILES, 600),
     **dict.fromkeys(clones.PROFILES, 200),
 }
-
-EACH_RELEASE = {**dict.fromkeys(rollbacks.PROFILES, 20_000), **dict.fromkeys(clones.PROFILES, 5_000)}
-"""A night finds a failure of one seed in 3,000 with a chance of 18 %, and 20,000 seeds find it almost certainly."""

@@ -25,6 +25,10 @@ def test_quick_tests_pass_with_libraries_that_are_newer_than_the_pins(tmp_path):
     run_module("pytest", "-q", "-n", "auto", SEED=SEED, PYTHONPATH=tmp_path)
 
 
+def test_quick_tests_pass_with_the_c_extension_on_the_oldest_python():
+    subprocess.run([ROOT / "run", "test", "oldest"], check=True)
+
+
 def test_replicated_objects_pass_all_their_tests_on_the_oldest_python():
     """They read annotations, whose rules differ between versions of Python."""
     subprocess.run([ROOT / "run", "test", "oldest", "tests/objects", "tests/testing", *ALL], check=True)

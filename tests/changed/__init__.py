@@ -1,1 +1,0 @@
-"""The tests of what has changed, for `./run check`."""
