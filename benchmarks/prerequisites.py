@@ -54,7 +54,6 @@ Prerequisite = Need | Module
 
 SUITE: Final = (Module("psutil"), Module("trustme"))
 """Without these, `benchmarks.suite` cannot be imported."""
-MATPLOTLIB: Final = Module("matplotlib")
 
 
 def search_sbin() -> None:

@@ -29,24 +29,14 @@ from benchmarks.throughput.rounds import Case
 DIRECTORY: Final = ROOT / "build/bench"
 OPEN_DIRECTORY: Final = Path("/var/tmp")
 ALL: Final = "all"
-MILLION: Final = 1_000_000
-TABLE_SECONDS: Final = 30
 OTHERS: Final = """\
 benchmarks with their own command (`python` is .venv/bin/python):
   python -m benchmarks                      greylist writes, in about a minute
   ./run bench --policy ADDRESS...           the throughput of running servers
   ./run bench --calls                       every call and command, at two sizes
   ./run bench --replay                      which mail of a day is delayed
-  python -m benchmarks.latency.overload     floods, long lists and bursts
-  python -m benchmarks.latency.tick_thread  how long reads hold the tick thread
-  python -m benchmarks.waiting              an event loop with waiting tasks
   python -m benchmarks.disk FOLDER          reads and writes for each check
   python -m benchmarks.large_site FOLDER    joins and restarts with large tables
-  python -m benchmarks.observers            what observers cost the leader
-  python -m benchmarks.held_copies FOLDER   the memory of a large quarantine
-  python -m benchmarks.held_search FOLDER   searches in a large quarantine
-  python -m benchmarks.join_with_data FOLDER
-                                            a join with --keep-data, compared with a backup and a restore
 """
 
 
@@ -69,12 +59,8 @@ def build_parser() -> argparse.ArgumentParser:
     add("--write", action="store_true", help="publish the run in the README, the manual and RESULTS.md")
     add("--profile", default="", metavar="COMMAND", help="runs for each server's {pid} and {name}, and ends by SIGINT")
     add = parser.add_argument_group("measurements of one part, instead").add_argument
-    add("--table", type=int, nargs="?", const=MILLION, metavar="TRIPLETS", help="cost of clean-up and statistics")
-    add("--lists", type=int, nargs="?", const=100_000, metavar="ENTRIES", help="cost of long lists")
-    add("--memory", type=int, nargs="?", const=MILLION, metavar="ROWS", help="a node's memory with a large table")
     add("--curve", action="store_true", help="what a new key costs the disk, by the size of its table")
     add("--counted", action="store_true", help="entries, fsyncs, messages and bytes of 1,000 checks")
-    add("--timeline", action="store_true", help="each check's time while nodes stop, return and join")
     add("--distance", action="store_true", help="checks at hosts that are far apart, beside etcd (root)")
     return parser
 
@@ -139,35 +125,17 @@ def _measure_part(options: argparse.Namespace) -> int:
 
     Each part is imported after its own prerequisites are checked, so that it does not need those of the others.
     """
-    if options.table:
-        from benchmarks.latency import table
-
-        return table.run(options.directory / "table", options.table, options.seconds or TABLE_SECONDS)
-    if options.lists:
-        from benchmarks.latency import lists
-
-        return lists.run(options.directory, options.lists)
     if options.distance:
         if os.geteuid() != 0:
             sys.exit("--distance makes network namespaces, so run it as root.")
         prerequisites.require([systems.SETPRIV, Need("ip", "iproute2"), *systems.ETCD])
-        from benchmarks.latency import distance
+        from benchmarks import distance
 
         return distance.run(options.directory, options.seconds or distance.SECONDS, options.seed)
-    if options.memory:
-        prerequisites.require([systems.SETPRIV])
-        from benchmarks.large_site import memory
-
-        memory.run(options.directory / "memory", options.memory)
-    elif options.curve:
+    if options.curve:
         from benchmarks.disk import curve
 
         curve.run(options.directory / "curve", options.seed)
-    elif options.timeline:
-        prerequisites.require([systems.SETPRIV, prerequisites.MATPLOTLIB])
-        from benchmarks.latency import timeline
-
-        timeline.run(options.directory / "timeline", options.directory / "timeline.png")
     else:
         from tests.support import counted_work
 
@@ -182,7 +150,7 @@ def _publish(results: Results) -> None:
 
 
 def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
-    if any(getattr(options, part) for part in ("table", "lists", "memory", "curve", "counted", "timeline", "distance")):
+    if options.curve or options.counted or options.distance:
         return _measure_part(options)
     chosen = [] if options.source else _choose(parser, options)
     needed = [each for case in chosen for each in systems.prerequisites_of(case)]

@@ -320,7 +320,7 @@ CHANGING_COMMANDS: Final[dict[str, Words]] = {
 COMMANDS: Final = READING_COMMANDS | CHANGING_COMMANDS | {"greylist import": _words(IMPORTS["greylist.records.load"])}
 
 _REASONS: Final = {
-    "It changes the cluster's members, leader or certificates. `./run bench --timeline` times joins and restarts.": """
+    "It changes the cluster's members, leader or certificates. `benchmarks.large_site` times joins and restarts.": """
         certs.abort, certs.export, certs.progress, certs.rotate, certs.wait, destroy, members.confirm_clock,
         members.enable_feature, members.move, members.remove, members.rename, members.rename_product, members.replace,
         members.set_role, transfer, certs export, certs import, certs request, certs rotate, init, join,

@@ -7,18 +7,15 @@ import signal
 import sys
 from collections import Counter
 from functools import partial
-from random import Random
 
 import pytest
 
 from benchmarks import prerequisites, suite
-from benchmarks.latency import lists, table
 from benchmarks.prerequisites import Need
 from benchmarks.support.load import Sample
 from benchmarks.support.results import Row
 from benchmarks.throughput import cases, rounds, systems
 from benchmarks.throughput.peers.ours import Embedded, Served
-from raftcluster.testing import Cluster
 
 CASES = {case.name: case for group in cases.groups().values() for case in group}
 RIVALS = ("postgrey", "hashicorp", "valkey", "redis", "postgres", "etcd", "pysyncobj")
@@ -114,27 +111,3 @@ def test_programs_are_also_found_in_sbin(monkeypatch, tmp_path):
     assert not dnsmasq.is_present()
     prerequisites.search_sbin()
     assert dnsmasq.is_present()
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_nodes")
-def test_table_keeps_the_other_files_of_its_directory(run, monkeypatch, tmp_path):
-    monkeypatch.setattr(table, "_phases", lambda *_: {"nothing else": [0.001]})
-    (tmp_path / "notes").touch()
-    assert run("--table") == 0
-    assert [each.name for each in tmp_path.iterdir()] == ["notes"]
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("real_nodes")
-def test_lists_fail_if_the_cluster_does_not_decide(monkeypatch):
-    turn = partial(lists._turn, draw=Random(1), clients=10, checks=10)
-    with Cluster(2, replay=False) as cluster:
-        node = cluster[0]
-        assert turn(node) > 0
-
-        cluster.kill(1)
-        monkeypatch.setattr(node.greylist, "submit", partial(node.greylist.submit, deadline=0.1))
-        with pytest.raises(RuntimeError, match="10 checks were not decided"):
-            turn(node)
-        cluster.start(1)

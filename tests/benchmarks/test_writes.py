@@ -21,7 +21,7 @@ from benchmarks.__main__ import build_parser
 from benchmarks.support.paths import ROOT
 from tests.support.helpers import NEVER_SECONDS, eventually
 
-ABSENT = ("psutil", "pytest", "trustme", "hypothesis", "matplotlib", "rich", "tests")
+ABSENT = ("psutil", "pytest", "trustme", "hypothesis", "rich", "tests")
 
 
 @pytest.fixture

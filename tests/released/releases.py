@@ -12,15 +12,8 @@ from pathlib import Path
 
 from tests.support.checkout import ROOT, git
 
-LIST = Path("tests/released/releases.toml")
-
-
-def listed(root: Path) -> dict[str, str]:
-    """Return the name of each release of this checkout and its commit, oldest first."""
-    return tomllib.loads((root / LIST).read_text())
-
-
-COMMITS = listed(ROOT)
+COMMITS: dict[str, str] = tomllib.loads(Path(__file__).with_name("releases.toml").read_text())
+"""The name of each release and its commit, oldest first."""
 RELEASES = tuple(COMMITS)
 *_, PREVIOUS, NEWEST = RELEASES
 

@@ -3,7 +3,6 @@
 ["status"]                                          -> the node's status
 ["invite", name]                                    -> a token
 ["run", in flight, seconds, warm-up, work]          -> see `Loop.run`
-["fill", "greylist" or "table", rows]               -> the number of rows, when they are there
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from __future__ import annotations
 import json
 import sys
 from functools import partial
-from hashlib import sha256
 from itertools import cycle, islice
 from typing import Any
 
@@ -26,9 +24,6 @@ BATCH_CALLS = 1024
 """A batch has this many calls."""
 FILL_ROWS = 500
 """One command fills in this many rows."""
-DAY_SECONDS = 86_400
-ROW = "r" * 80
-"""About as long as the record of a triplet."""
 
 
 def measure(node: Node, work: str, in_flight: int, seconds: float, warm_up: float) -> None:
@@ -69,15 +64,6 @@ def _on_outcomes(done: Callback, outcomes: list[Any] | None, error: Exception | 
     done(outcomes, rejections[0] if rejections else error)
 
 
-def fill_table(node: Node, rows: int) -> None:
-    """Fill the table with scattered keys and expiring rows, like those of the greylist."""
-    names = Names(node, deadline=60)
-    for start in range(0, rows, FILL_ROWS):
-        numbers = range(start, min(start + FILL_ROWS, rows))
-        names.update({sha256(b"%d" % each).hexdigest()[:16]: ROW for each in numbers}, DAY_SECONDS)
-    assert len(names) == rows
-
-
 def main() -> None:
     directory, listen, first, token, _ = json.loads(sys.stdin.readline())
     create(directory, listen, first, token, MACHINES)
@@ -87,19 +73,6 @@ def main() -> None:
             match request:
                 case ["run", in_flight, seconds, warm_up, work]:
                     measure(node, work, in_flight, seconds, warm_up)
-                case ["fill", "greylist", rows]:
-                    # Earlier releases cannot import it.
-                    from benchmarks.support.filling import (
-                        DAY_MS,
-                        bring,
-                        cluster_now,
-                    )
-
-                    bring(node, 0, rows, cluster_now(node) + DAY_MS)
-                    reply(rows)
-                case ["fill", "table", rows]:
-                    fill_table(node, rows)
-                    reply(rows)
                 case other:
                     raise SystemExit(f"unknown request {other!r}")
 

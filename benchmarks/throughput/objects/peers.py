@@ -13,8 +13,6 @@ from benchmarks.throughput.peers.nodes import NODES, Nodes
 from benchmarks.throughput.peers.ours import Embedded
 from tests.support.helpers import free_ports
 
-FILL_SECONDS: Final = 300.0
-"""For a million rows."""
 TUNINGS: Final[Sequence[Mapping[str, Any]]] = (
     {"appendEntriesUseBatch": False},
     {"appendEntriesPeriod": 0.0002, "autoTickPeriod": 0.0002},
@@ -45,18 +43,12 @@ class OurObjects(Embedded):
 
     module = "benchmarks.throughput.objects.our_node"
 
-    def __init__(self, directory: Path, work: str = "", nodes: int = NODES, python: Path | None = None) -> None:
+    def __init__(self, directory: Path, work: str, python: Path | None = None) -> None:
         super().__init__(directory, python=python)
         self._work = work
-        self.names = self.names[:nodes]
 
     def start(self) -> None:
         self.form_cluster()
-
-    def fill_rows(self, table: str, rows: int) -> None:
-        """See `our_node`."""
-        self.children[0].tell(json.dumps(["fill", table, rows]))
-        assert json.loads(self.children[0].line(FILL_SECONDS * max(1.0, rows / 1e6))) == rows
 
     def measure(self, window: Window) -> Sample:
         return _measure_at_leader(self, self._work, window)

@@ -38,7 +38,7 @@ INVITED: Final = 8
 """Maximum number of waiters that the head of a queue invites to make an attempt at the same time.
 
 An unrelated read has to wait while the nodes apply the waiters' commands, and also needs one of the loop's
-`CALLS_AT_ONCE` slots. `benchmarks.waiting` measures that delay.
+`CALLS_AT_ONCE` slots.
 """
 
 
