@@ -1,4 +1,4 @@
-"""Builds the optional C extension, see raftcluster/native. All else is in pyproject.toml."""
+"""Finds the packages, and builds the optional C extension, see raftcluster/native. All else is in pyproject.toml."""
 
 import os
 import runpy
@@ -6,12 +6,13 @@ import shutil
 import tomllib
 from pathlib import Path
 
-from setuptools import Extension, setup
+from setuptools import Extension, find_packages, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.errors import CompileError
 
 NAME = "raftcluster.native.extension"
 IS_WANTED = os.environ.get("RAFTCLUSTER_BUILD") != "no"  # ./run says no when it has built these sources already.
+FOLDERS = ("raftcluster", "storage", "transport", "cli")
 SOURCES = runpy.run_path("raftcluster/native/sources.py")
 
 # Bounds checks stay on, and division stays Python's, so that compiled code means what its source says.
@@ -22,6 +23,13 @@ DIRECTIVES = {
     "auto_pickle": False,
     "binding": False,
 }
+
+
+def packages() -> list[str]:
+    """Return the names of all packages, including those whose folders lie beside raftcluster/."""
+    # The links in raftcluster/ lead to the same packages, but an sdist or a zip file has no links.
+    found = find_packages(include=[*FOLDERS, *(f"{folder}.*" for folder in FOLDERS)])
+    return sorted({name if name.startswith("raftcluster") else f"raftcluster.{name}" for name in found})
 
 
 def translate(folder: Path) -> list[str]:
@@ -61,8 +69,14 @@ class BuildExtension(build_ext):
 extension = Extension(
     NAME,
     [],
+    depends=sorted(str(file) for folder in FOLDERS for file in Path(folder).rglob("*.pxd")),  # For the sdist.
     extra_compile_args=["-g0", "-fno-plt", "-Wno-unused-const-variable", "-Werror=implicit-function-declaration"],
     optional=True,
 )
 options = {"build_ext": {"force": True}}
-setup(ext_modules=[extension] if IS_WANTED else [], cmdclass={"build_ext": BuildExtension}, options=options)
+setup(
+    packages=packages(),
+    ext_modules=[extension] if IS_WANTED else [],
+    cmdclass={"build_ext": BuildExtension},
+    options=options,
+)

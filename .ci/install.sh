@@ -17,7 +17,7 @@ present() { # COMMAND|PATH
 }
 
 listed() { # GROUP...: prints what packages.txt lists for them, one need on each line
-    for group; do sed -n "s/^$group  *//p" packages.txt; done | tr ' ' '\n' | sort -u
+    for group; do sed -n "s/^$group  *//p" .ci/packages.txt; done | tr ' ' '\n' | sort -u
 }
 
 install_packages() { # GROUP...

@@ -1,1 +1,1 @@
-"""What MkDocs needs to make a site of the manual, beside mkdocs.yml. `./run docs` builds the site."""
+"""What MkDocs needs to make a site of the manual. `./run docs` builds the site."""

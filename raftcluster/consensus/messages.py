@@ -5,7 +5,7 @@ as an array and arrives as a list, so handlers only unpack or index it. Section 
 
 A member with a valid certificate may still be buggy or hostile. So `check` validates each message against its type
 before anything acts on it, and no handler fails halfway. Unknown message types and fields are refused: see "Changing
-the wire" in contributing/compatibility.md. A field that may be None may also be missing, so read it with `get`.
+the wire" in docs/contributing/compatibility.md. A field that may be None may also be missing, so read it with `get`.
 """
 
 # The checks are derived from the annotations, so this module must not postpone their evaluation.

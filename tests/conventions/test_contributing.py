@@ -12,7 +12,7 @@ from raftcluster import native
 from tests.released.releases import environment
 from tests.support import checkout
 
-GUIDE = (checkout.ROOT / "contributing/greylist-rules.md").read_text()
+GUIDE = (checkout.ROOT / "docs/contributing/greylist-rules.md").read_text()
 EXAMPLE_TESTS = "tests/mail/greylist/test_exemptions.py"
 CONTRACTS = """
     tests/conventions/test_docs.py tests/native/test_packing.py tests/node/test_status_keys.py
@@ -47,7 +47,7 @@ def end_of_entries(source, name):
                 return table.elts[-1].end_lineno
             case ast.AnnAssign(value=ast.Call(args=[ast.Dict() as table])) if statement.target.id == name:
                 return table.values[-1].end_lineno
-    pytest.fail(f"contributing/greylist-rules.md names {name}, which is not in its file")
+    pytest.fail(f"docs/contributing/greylist-rules.md names {name}, which is not in its file")
 
 
 def run_python(folder, *arguments):

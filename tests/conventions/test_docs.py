@@ -190,7 +190,9 @@ def test_docs_check_detects_a_nonexistent_command() -> None:
 
 
 def test_functions_mentioned_in_the_architecture_guide_exist() -> None:
-    rows = [line.split("|")[1:3] for line in (checkout.ROOT / "contributing/architecture.md").read_text().splitlines()]
+    rows = [
+        line.split("|")[1:3] for line in (checkout.ROOT / "docs/contributing/architecture.md").read_text().splitlines()
+    ]
     file, missing, seen = "", [], set()
     for row in rows:
         if len(row) == 2 and (found := re.match(r" `([\w/]+\.py)` $", row[0]) or (row[0] == " " and file)):

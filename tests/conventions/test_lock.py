@@ -64,7 +64,7 @@ def test_every_extra_but_test_is_offered_to_users() -> None:
 
 @pytest.mark.parametrize(("sign", "defined"), [("+", EXTRAS), ("@", GROUPS)], ids=["extras", "dependency groups"])
 def test_package_list_names_only_what_pyproject_defines(sign: str, defined: dict[str, list[str]]) -> None:
-    words = re.sub(r"#.*", "", (ROOT / "packages.txt").read_text()).split()
+    words = re.sub(r"#.*", "", (ROOT / ".ci/packages.txt").read_text()).split()
     listed = {word[1:] for word in words if word.startswith(sign)}
     assert listed
     assert listed <= set(defined)

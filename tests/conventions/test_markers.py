@@ -36,8 +36,10 @@ def project(tmp_path: Path) -> Path:
         write_test(tmp_path, name, path, markers)
     (tmp_path / "tests/support").mkdir()
     modules = (f"tests/support/{name}.py" for name in ("markers", "checkout", "nightly_parts"))
-    for path in ("pyproject.toml", "packages.txt", "tests/__init__.py", *modules):
+    for path in ("pyproject.toml", "tests/__init__.py", *modules):
         shutil.copy(checkout.ROOT / path, tmp_path / path)
+    (tmp_path / ".ci").mkdir()
+    (tmp_path / ".ci/packages.txt").touch()
     (tmp_path / "run").write_text('#!/bin/sh\necho "$@" >called')
     (tmp_path / "run").chmod(0o755)
     return tmp_path

@@ -28,8 +28,8 @@ def prepare(folder: Path, usable: tuple[str, ...] = NAMES) -> None:
         (folder / name).write_text(INTERPRETER.format(is_new_enough=str(name in usable).lower(), path=folder / name))
         (folder / name).chmod(0o755)
     (folder / "constraints.txt").touch()
-    (folder / "packages.txt").write_text("python +cli\ntest +test\ndocs @docs\n")
     (folder / ".ci").mkdir()
+    (folder / ".ci/packages.txt").write_text("python +cli\ntest +test\ndocs @docs\n")
     for name in ("run", ".ci/install.sh"):
         (folder / name).write_text((ROOT / name).read_text())
 

@@ -28,7 +28,8 @@ def tools(tmp_path: Path) -> Path:
 
 
 def need(tools: Path, fails: str, path: str = os.environ["PATH"]) -> subprocess.CompletedProcess[str]:
-    (tools / "packages.txt").write_text("wanted sed made-up=no-such-command +extra\nunwanted no-such-package\n")
+    (tools / ".ci").mkdir()
+    (tools / ".ci/packages.txt").write_text("wanted sed made-up=no-such-command +extra\nunwanted no-such-package\n")
     return subprocess.run(
         ["/bin/sh", "-euc", '. "$0"; install_packages wanted; echo installed', ROOT / ".ci/install.sh"],
         cwd=tools,

@@ -73,6 +73,7 @@ def _is_in_manual(words: str) -> bool:
 def _code_in_manual() -> str:
     """Return all that the manual and its Python reference set as code."""
     files = [file for file in checkout.files() if file.suffix == ".md" and file.parts[0] == "docs"]
-    pages = [(checkout.ROOT / file).read_text() for file in files]
+    # The contributors' pages also name what is private.
+    pages = [(checkout.ROOT / file).read_text() for file in files if "contributing" not in file.parts]
     pages += python_page.pages().values()
     return "\n".join(code for page in pages for code in re.findall(r"```.*?```|`[^`]+`", page, re.DOTALL))

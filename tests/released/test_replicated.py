@@ -28,7 +28,7 @@ from tests.released.replicated import Inventory, differences, new_branches
 from tests.support import checkout
 from tests.support.program import ADDITIONS, FEATURE_OF, FEATURES, all_machines
 
-GUIDE = 'See "Changing what is replicated" and "Changing the wire" in contributing/compatibility.md.'
+GUIDE = 'See "Changing what is replicated" and "Changing the wire" in docs/contributing/compatibility.md.'
 ORIGIN = ["anna", "mx1", "reason"]
 
 

@@ -1,6 +1,6 @@
 """The reference model: an independent implementation that applies every committed entry once.
 
-Written from contributing/architecture.md and the descriptions of the formats, without the engine's code:
+Written from docs/contributing/architecture.md and the descriptions of the formats, without the engine's code:
 dictionaries for tables, a list for the ring of results. The machines are the nodes' own. Their own tests show that they
 are right, and this one shows that every node gets the same out of them.
 

@@ -36,7 +36,9 @@ NEEDS_PREPARATION = 3
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=list(PARTS), help="select the tests of this part of the nightly run")
-    parser.addoption("--install", action="store_true", help="install what packages.txt lists for the selected tests")
+    parser.addoption(
+        "--install", action="store_true", help="install what .ci/packages.txt lists for the selected tests"
+    )
 
 
 def is_plain(config: pytest.Config) -> bool:
@@ -133,7 +135,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Install the groups of packages.txt that are named after the selected tests' markers and parts."""
+    """Install the groups of .ci/packages.txt that are named after the selected tests' markers and parts."""
     if not session.config.option.install or session.config.option.collectonly:
         return
     markers = {marker.name for item in session.items for marker in item.iter_markers()}
@@ -141,7 +143,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     if "root" in groups and os.geteuid() != 0:
         session.stash[CANNOT_RUN] = "Some of these tests need root. Run the same command as root."
     elif groups:
-        with (ROOT / "packages.txt").open() as lock:
+        with (ROOT / ".ci/packages.txt").open() as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # Each worker of xdist gets here.
             if subprocess.run([ROOT / "run", "prepare", *sorted(groups)], stdout=sys.stderr).returncode:
                 session.stash[CANNOT_RUN] = "The packages for these tests are not installed, see above."

@@ -30,7 +30,8 @@ browser = chromium.browser
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("site")
-    subprocess.run([sys.executable, "-m", "mkdocs", "build", "--site-dir", folder], cwd=ROOT, check=True)
+    options = ["--config-file", "docs/site/mkdocs.yml", "--site-dir", folder]
+    subprocess.run([sys.executable, "-m", "mkdocs", "build", *options], cwd=ROOT, check=True)
     return folder
 
 

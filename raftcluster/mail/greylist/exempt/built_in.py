@@ -1,6 +1,6 @@
 """The built-in exemptions, with their data from `exemptions.toml`, and the test for suspicious clients.
 
-None of these tests needs a DNS lookup. To add an exemption, see contributing/greylist-rules.md.
+None of these tests needs a DNS lookup. To add an exemption, see docs/contributing/greylist-rules.md.
 """
 
 from __future__ import annotations

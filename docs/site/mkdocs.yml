@@ -1,7 +1,8 @@
 # The manual as a site: `./run docs` builds it, and `./run docs serve` previews it.
 site_name: raftcluster
 site_description: Replicated objects for Python programs, and one greylist and quarantine for all MX hosts
-site_dir: build/site
+docs_dir: ..
+site_dir: ../../build/site
 use_directory_urls: false # Links then work without a web server, too.
 strict: true
 
@@ -18,12 +19,11 @@ not_in_nav: |
   /repository/
 
 hooks:
-  - docs/site/hooks.py
+  - hooks.py
 watch:
-  - CHANGELOG.md
-  - CONTRIBUTING.md
-  - contributing
-  - examples
+  - ../../CHANGELOG.md
+  - ../../CONTRIBUTING.md
+  - ../../examples
 
 theme:
   name: material
@@ -42,11 +42,11 @@ theme:
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
 extra_css:
-  - assets/manual.css # docs/site/hooks.py copies this file from its own folder.
+  - assets/manual.css # hooks.py copies this file from its own folder.
 extra:
   generator: false
   polyfills:
-    - assets/instead-of-iframe-worker.js # docs/site/hooks.py makes this file.
+    - assets/instead-of-iframe-worker.js # hooks.py makes this file.
 
 plugins:
   - search:
@@ -135,9 +135,9 @@ nav:
   - Project:
       - repository/CHANGELOG.md
       - repository/CONTRIBUTING.md
-      - repository/SECURITY.md
+      - SECURITY.md
       - repository/tests/REQUIREMENTS.md
       - repository/raftcluster/README.md
-      - repository/contributing/architecture.md
-      - repository/contributing/greylist-rules.md
-      - repository/contributing/compatibility.md
+      - contributing/architecture.md
+      - contributing/greylist-rules.md
+      - contributing/compatibility.md
