@@ -1,7 +1,8 @@
 """The six ways to check mail, which a node and a worker share.
 
-A single check is a list of one. `Greylist` and `WorkerGreylist` each implement `_submit`, which starts the checks of a
-list, and the public methods differ only in how they wait for its answers.
+`Greylist` and `WorkerGreylist` each implement `_submit`, which starts the checks of a list, and the public methods
+differ in how they wait for its answers. On a node, a single check is a list of one. A worker sends it as a call of its
+own, which is cheaper, and makes blocking calls on the caller's thread.
 """
 
 from __future__ import annotations
