@@ -197,7 +197,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
         for command in UNREADABLE_VALUES:
             assert_unreadable(node, command)
         for command in ERRORS:
-            with pytest.raises((Rejected, Refusal)):
+            with pytest.raises(Refusal, match="the state machine failed"):
                 node.propose("faulty", command, deadline=SECONDS)
         eventually(lambda: node._replica.journal.durable_index >= node._replica.engine.applied)
         with suppress(shutil.Error):  # temporary files come and go

@@ -9,7 +9,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftcluster import Incomplete, Migration, OutcomeUnknown, Refusal, Rejected, Unavailable, once
+from raftcluster import Incomplete, Migration, OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable, once
 from raftcluster.codec import pack
 from raftcluster.errors import TryAgain
 from raftcluster.internal import limits
@@ -80,7 +80,7 @@ def batch_of(method, calls):
 
 
 def comparable(outcome):
-    return (type(outcome), outcome.as_dict()) if isinstance(outcome, Rejected | Refusal) else outcome
+    return (type(outcome), outcome.as_dict()) if isinstance(outcome, RaftclusterError) else outcome
 
 
 def one_by_one(method, calls):
@@ -88,7 +88,7 @@ def one_by_one(method, calls):
     for arguments in calls:
         try:
             outcomes.append(method(*arguments))
-        except (Rejected, Refusal) as error:
+        except RaftclusterError as error:
             outcomes.append(error)
     return outcomes
 
@@ -376,7 +376,10 @@ def test_batched_calls_return_the_same_errors_as_individual_calls():
             request = os.urandom(16)
             with once(os.urandom(16)):
                 expected = one_by_one(bank.echo, calls)
-            assert sum(isinstance(each, Rejected | Refusal) for each in expected) == 5
+            failed = {
+                call[0]: type(each) for call, each in zip(calls, expected, strict=True) if type(each) is not bytes
+            }
+            assert failed == {most + 1: Rejected, -1: Refusal, -2: Refusal, 4: Rejected, 5: Rejected}
             for _ in range(2):
                 with once(request):
                     outcomes = outcomes_of_failing(batch_of(bank.echo, calls))

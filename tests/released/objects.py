@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 
-from raftcluster import Refusal, Rejected
+from raftcluster import Rejected
 from raftcluster.objects import Counter, Dict, Queue, RateLimit, Replicated, Set, Table, command, read
 from tests.released.releases import AFTER_1_0, AFTER_2_0, SINCE_0_3, SINCE_0_4, SINCE_0_8
 
@@ -179,6 +179,6 @@ def rejection(call: Any, *arguments: Any, **named: Any) -> str | None:
     """Make the call, and return the name of the class of its rejection, or None if it succeeds."""
     try:
         call(*arguments, **named)
-    except (Rejected, Refusal) as error:
+    except Rejected as error:
         return type(error).__name__
     return None

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from raftcluster import RaftclusterError
 from raftcluster.objects import Queue, RateLimit, Replicated, Table, command
 from tests.released.objects import YEAR, rejection
 
@@ -73,10 +74,19 @@ def fill(host: Any, user: str) -> None:
     assert retries.fail(delivery.id, delivery.attempt, "no route")
 
 
+def _fails(call: Any, user: str) -> bool:
+    """Return whether the call is reported as a bug. Release 2.0 runs this too, and has another class for that."""
+    try:
+        call(user)
+    except RaftclusterError as error:
+        return error.code == "machine-failed"
+    return False
+
+
 def check(host: Any, user: str) -> None:
     """Assert that all which `fill` has stored is there, and that commands follow the rules of 2.0."""
     teams, messages, retries = Teams(host), Messages(host), Retries(host)
-    assert rejection(teams.forget_to_store, user)
+    assert _fails(teams.forget_to_store, user)
     assert rejection(teams.title, user)
     for _ in range(2):
         assert teams.roll_call(user) == teams.orders[user] == sorted(NAMES)

@@ -251,9 +251,10 @@ def test_workers_cannot_access_internal_state_machines_directly(cluster, clients
         parameters = parameters_of(call, owner)
         for machine in machines - {"lease"} if "machine" in parameters else ():
             arguments = {"machine": machine} | {each: values[each] for each in parameters if each in values}
-            with pytest.raises(
-                (Rejected, TryAgain), match=r"commands from workers|cannot read|no (replicated )?object"
-            ):
+            refused = pytest.raises(Rejected, match=r"commands from workers|cannot read")
+            if name.startswith(("objects.", "changes.")):
+                refused = pytest.raises(TryAgain, match="no replicated object")
+            with refused:
                 next(worker.stream(name, **arguments)) if call.is_stream else worker.call(name, **arguments)
             tried.add(name)
     assert {"config", "greylist", "quarantine"} <= machines

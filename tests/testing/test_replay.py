@@ -84,7 +84,7 @@ def test_replay_reports_each_nondeterministic_command() -> None:
         careless.year()
         careless.month()
         careless.local_hour()
-        with pytest.raises((Rejected, Refusal)):
+        with pytest.raises(Rejected, match="busy in"):
             careless.pid()
         cluster[0].propose("pids", "note")
         with pytest.raises(ReplicasDiffer) as raised:
@@ -105,9 +105,10 @@ def test_deterministic_state_machines_pass_the_replay_check(processes: list[Any]
 
         def use(careful: Careful) -> None:
             careful.count(HOSTS)
-            for failing in (careful.answer_too_much, careful.fail):
-                with pytest.raises((Rejected, Refusal)):
-                    failing()
+            with pytest.raises(Rejected):
+                careful.answer_too_much()
+            with pytest.raises(Refusal):
+                careful.fail()
             careful.stamp(datetime(2020, 1, 1, tzinfo=UTC))
             careful.stamp(datetime(2020, 1, 1))  # noqa: DTZ001
 
