@@ -8,7 +8,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command
+from raftcluster.cli.common import Command, PlainCommand
 
 _COMPLETION = {
     "bash": "echo 'eval \"$(_RAFTCLUSTER_COMPLETE=bash_source raftcluster)\"' >> ~/.bashrc",
@@ -31,7 +31,7 @@ def version() -> None:
     output.result(found, output.facts)
 
 
-@click.command()
+@click.command(cls=PlainCommand)
 @click.argument("shell", type=click.Choice(list(_COMPLETION), case_sensitive=False), default="bash")
 def completion(shell: str) -> None:
     """Print the command that installs tab completion for SHELL."""

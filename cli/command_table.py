@@ -43,7 +43,7 @@ SECTIONS: Final = {
         "push": "installation",
         "preflight": "discovery",
         "discover": "discovery",
-        "add": "discovery",
+        "inspect": "discovery",
         "artefact": "installation",
     },
     "Backup, recovery and destruction": {

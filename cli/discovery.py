@@ -1,4 +1,4 @@
-"""Commands that find and check prospective nodes: `discover`, `add` and `preflight`."""
+"""Commands that find and check prospective nodes: `discover`, `inspect` and `preflight`."""
 
 from __future__ import annotations
 
@@ -158,11 +158,10 @@ def discover(
 
 @click.command(cls=Command)
 @host_options
-def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
-    """Only inspect HOSTS; to add one, use `invite` or `push`.
+def inspect(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
+    """Show the addresses, realms and clocks of HOSTS.
 
-    This command changes nothing: it lists HOSTS and any problems that would prevent them from joining. To add a host to
-    the cluster, use `invite` and `join`, or `push`, which also installs raftcluster over SSH.
+    Also lists any problems that would prevent them from joining. Changes nothing.
 
     Specify each host as HOST, HOST:PORT or USER@HOST:PORT, or use - to read hosts from standard input. The exit code is
     16 if there are problems.

@@ -10,7 +10,7 @@ import click
 import raftcluster
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, author, control, progress, reason_option, working
+from raftcluster.cli.common import Command, author, control, progress, reason_option, with_directory, working
 
 _SKIPPED_SHOWN = 20
 _COUNTS = {
@@ -94,7 +94,8 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
         output.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))
         progress("Then run `raftcluster postfix check`.")
     elif not has_policy_server:
-        output.echo("\nThis node has no policy server; `raftcluster serve` starts one and prints the line for main.cf.")
+        advice = "This node has no policy server; `raftcluster serve` starts one and prints the line for main.cf."
+        output.echo(f"\n{with_directory(advice)}")
     if found["dry_run"]:
         output.echo("\nThis was a dry run: nothing was changed.")
 

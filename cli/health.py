@@ -6,7 +6,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Duration, control
+from raftcluster.cli.common import Command, Duration, control, with_directory
 from raftcluster.cli.no_answer import explaining_errors
 from raftcluster.errors import RaftclusterError
 
@@ -44,6 +44,7 @@ def health(ctx: click.Context, timeout: float) -> None:
         found = raftcluster.NodeHealth.from_error(error)
     alarms = [each.to_value() for each in found.alarms]
     output.result(
-        {"level": found.level, "summary": found.summary, "performance": found.performance, "alarms": alarms}, str(found)
+        {"level": found.level, "summary": found.summary, "performance": found.performance, "alarms": alarms},
+        with_directory(str(found)),
     )
     ctx.exit(found.exit_code)

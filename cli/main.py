@@ -11,7 +11,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.command_table import SECTIONS, LazyCommands
-from raftcluster.cli.common import DIRECTORY, Commands, VariableOption
+from raftcluster.cli.common import DIRECTORY, Commands, VariableOption, with_directory
 from raftcluster.internal.system.directory_owner import command_on
 
 _EVERYDAY_HELP: Final = f"""\
@@ -37,21 +37,22 @@ Mail:
   postfix, files, logs      Set up Postfix, share its tables, read the mail log.
 
 -C, --dir DIR sets the node's data directory (default: {DIRECTORY}).
-COMMAND --help describes a command. --help-all lists all commands and options.
+COMMAND -h describes a command. --help-all lists all commands and options.
 """
 """The text of --help. Together with the next shell prompt, it must fit 24 lines of 80 columns."""
 
 _REMOVE: Final = (
     "To remove a host from the cluster, run `raftcluster members remove HOST` on any member.\n"
-    "Then clear that host by running `raftcluster destroy --this-host` on it."
+    "Then clear that host by running this on it: raftcluster destroy --this-host"
 )
 _SUGGESTIONS: Final = {
     **dict.fromkeys(("remove", "rm", "delete", "evict", "kick", "leave"), _REMOVE),
+    "add": "To add a host, run `raftcluster invite HOST`. To only look at it, run `raftcluster inspect HOST`.",
     "replace": "To replace a host, run `raftcluster members replace OLD NEW` on any member.",
     **dict.fromkeys(("list", "ls", "member", "nodes", "hosts"), "To list the hosts, run `raftcluster members list`."),
     **dict.fromkeys(("create", "bootstrap"), "To create a cluster, run `raftcluster init --name CLUSTER`."),
     **dict.fromkeys(("start", "run"), "To run the node in the foreground, run `raftcluster serve`."),
-    **dict.fromkeys(("reset", "clear"), "To clear a removed host, run `raftcluster destroy --this-host` on it."),
+    **dict.fromkeys(("reset", "clear"), "To clear a removed host, run on it: raftcluster destroy --this-host"),
     "teardown": "To tear down the whole cluster, run `raftcluster destroy --every-node`.",
     "help": "Run `raftcluster --help` for the everyday commands, or `raftcluster --help-all` for all of them.",
 }
@@ -95,7 +96,8 @@ class _Main(Commands):
         """Find the command that `args` begins with. For a common wrong guess, fail with a hint at the right command."""
         word = args[0]
         if word in _SUGGESTIONS and word not in self.commands and not ctx.resilient_parsing:
-            ctx.fail(f"No such command {word!r}.\n{_SUGGESTIONS[word]}")
+            ctx.obj = ctx.params["directory"].absolute()  # The group's callback has not run yet.
+            ctx.fail(f"No such command {word!r}.\n{with_directory(_SUGGESTIONS[word])}")
         return super().resolve_command(ctx, args)
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

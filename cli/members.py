@@ -230,7 +230,7 @@ def _show_replacement(old: str, invited: dict[str, Any]) -> None:
     joins_again = plain_name(old) == invited["name"]
     if joins_again:
         output.echo(f"the old node of {old} has been removed", err=True)
-        output.echo("if its data is still there, use `raftcluster rejoin --invited` instead of `join`, or", err=True)
+        output.echo("if its data is still there, use `rejoin --invited` instead of `join`, or", err=True)
     else:
         output.echo(f"{old} has been removed", err=True)
     output.echo(_how_to_clear(old, joins_again=joins_again), err=True)

@@ -19,7 +19,7 @@ import raftcluster
 from raftcluster.assembly import defaults
 from raftcluster.cli import entry, output
 from raftcluster.cli.app import app_option, load_app
-from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
+from raftcluster.cli.common import Address, Duration, PlainCommand, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.errors import Rejected
 from raftcluster.internal.private import internals
@@ -48,7 +48,7 @@ is back.
 _option = partial(click.option, cls=VariableOption)
 
 
-class _Serve(click.Command):
+class _Serve(PlainCommand):
     """A command that groups its options into help sections, and also reads each from an environment variable.
 
     For example, --log-level is read from RAFTCLUSTER_LOG_LEVEL.

@@ -11,7 +11,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, control, until_interrupted
+from raftcluster.cli.common import Command, control, until_interrupted, with_directory
 from raftcluster.cli.no_answer import explained_step, explaining_errors
 from raftcluster.cli.status_screen import listed_members, observers_line, watch_screen
 from raftcluster.cli.step_lines import step_lines
@@ -63,7 +63,8 @@ def _alarm_texts(status: NodeStatus) -> dict[str, str]:
     new = {code: text for code, text in status["alarms"].items() if code not in codes}
     step = status.get("next_step")
     has_other_advice = step is not None and (bool(step["command"]) or step["code"] not in codes)
-    return {each.title: each.text if has_other_advice else str(each) for each in alarms} | new
+    texts = {each.title: each.text if has_other_advice else str(each) for each in alarms} | new
+    return {title: with_directory(text) for title, text in texts.items()}
 
 
 def _member_table(status: NodeStatus) -> list[dict[str, output.Cell]]:
@@ -112,7 +113,7 @@ def _print_statuses() -> None:
 
 def _show_step(step: NextStep) -> None:
     for line in step_lines(step):
-        output.echo(output.text(line))
+        output.echo(output.text(with_directory(line)))
 
 
 def _notable(values: Mapping[str, Any] | None, without: Collection[str] = ()) -> dict[str, Any]:
@@ -151,7 +152,7 @@ def _show_status(status: NodeStatus) -> None:
     if mail_log.get("enabled"):
         del mail_log["enabled"]
     optional = {
-        "warnings": "; ".join(status.get("warnings", ())),
+        "warnings": with_directory("; ".join(status.get("warnings", ()))),
         "may stop": _may_stop_text(status),
         "failure": status["failure"],
         "copy": "; ".join(map(_copy_text, status.get("copies", ()))),

@@ -12,6 +12,7 @@ import click
 import raftcluster
 from raftcluster.assembly.client import Client
 from raftcluster.cli import output
+from raftcluster.cli.common import with_directory
 from raftcluster.cli.no_answer import explaining_errors
 from raftcluster.errors import RaftclusterError
 from raftcluster.status import MemberRow, NodeStatus
@@ -95,7 +96,7 @@ def _draw(lines: list[str]) -> None:
     columns, rows = shutil.get_terminal_size()
     screen = []
     for line in lines:
-        text = "".join(char if char.isprintable() else " " for char in line)
+        text = "".join(char if char.isprintable() else " " for char in with_directory(line))
         folded = textwrap.wrap(text, max(10, columns - 1), subsequent_indent="  ") or [""]
         screen += [click.style(each, fg=_COLORS.get(text.partition(" ")[0])) for each in folded]
     if len(screen) > rows:

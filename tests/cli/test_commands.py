@@ -139,6 +139,19 @@ def test_config_keys_can_be_set_read_listed_and_deleted(run: Run) -> None:
     assert "holiday wave" in run("config", "history", "mail/limit").stdout
 
 
+def test_config_set_stores_a_negative_number_and_no_mistyped_option(run: Run) -> None:
+    assert run("config", "set", "antispam/bonus", "-5").exit_code == 0
+    assert run("config", "set", "antispam/bonus", "--txet").exit_code == 2
+    assert json.loads(run("config", "get", "antispam/bonus", "--json").stdout)["value"] == -5
+
+
+def test_advice_repeats_the_directory(run: Run, initialized_node: LocalNode) -> None:
+    done = run("members", "remove", "nobody", "--json")
+    remedy = json.loads(done.stdout)["error"]["remedy"]
+    assert re.fullmatch(r"see `raftcluster -C /\S+ members`", remedy)
+    assert remedy in done.stderr
+
+
 def test_config_get_of_an_unset_key_exits_1(run: Run) -> None:
     result = run("config", "get", "no/such")
     assert (result.exit_code, result.stderr) == (1, "error: no/such is not set\n")

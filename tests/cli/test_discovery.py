@@ -1,4 +1,4 @@
-"""The commands `add` and `preflight`: sources of hosts, and exit codes. The end-to-end tests cover their findings."""
+"""The commands `inspect` and `preflight`: sources of hosts, and exit codes. End-to-end tests cover their findings."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def run(*words: str, given: str = "") -> Result:
     return CliRunner().invoke(main, [*words], input=given)
 
 
-@pytest.mark.parametrize("verb", ["add", "preflight"])
+@pytest.mark.parametrize("verb", ["inspect", "preflight"])
 def test_omitting_the_host_list_is_a_usage_error(verb: str) -> None:
     result = run(verb)
     assert result.exit_code == 2
     assert "--autodetect" in result.stderr
 
 
-@pytest.mark.parametrize("verb", ["add", "preflight"])
+@pytest.mark.parametrize("verb", ["inspect", "preflight"])
 def test_malformed_hostname_is_rejected_in_arguments_files_and_stdin(verb: str, tmp_path: Path) -> None:
     file = tmp_path / "hosts.txt"
     file.write_text("# none\n\nmx2|reboot\n")
@@ -38,23 +38,23 @@ def test_malformed_hostname_is_rejected_in_arguments_files_and_stdin(verb: str, 
         assert "is not a valid host" in result.stderr
 
 
-def test_add_command_skips_the_local_host() -> None:
-    result = run("add", "127.0.0.1", "--json")
+def test_inspect_command_skips_the_local_host() -> None:
+    result = run("inspect", "127.0.0.1", "--json")
     report = json.loads(result.stdout)
     assert (result.exit_code, report["hosts"], report["error"]) == (0, [], None)
     assert list(report["left_out"].values()) == ["this host"]
-    assert "left out, this host" in run("add", "127.0.0.2").stderr
+    assert "left out, this host" in run("inspect", "127.0.0.2").stderr
 
 
 @pytest.mark.slow
-def test_add_and_preflight_fail_for_an_unresolvable_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inspect_and_preflight_fail_for_an_unresolvable_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # Neither this process nor ssh may ask the host's name servers.
     monkeypatch.setattr(sockets, "addresses", lambda host: [])
     ssh = tmp_path / "ssh"
     ssh.write_text(f"#!/bin/sh\necho 'ssh: Could not resolve hostname {NOWHERE}: Name not known' >&2\nexit 255\n")
     ssh.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    result = run("add", NOWHERE)
+    result = run("inspect", NOWHERE)
     assert result.exit_code == 4
     assert f"no address is known for {NOWHERE}" in result.stderr
     result = run("preflight", NOWHERE, "--json")

@@ -58,7 +58,7 @@ READERS = {
         "greylist lists show",
         file_name="whitelist_clients",
     ),
-    "hosts": Reader("add --from {file}", "127.0.0.1 # Łódź {n}", "members list"),
+    "hosts": Reader("inspect --from {file}", "127.0.0.1 # Łódź {n}", "members list"),
 }
 
 

@@ -94,12 +94,12 @@ def test_host_list_is_decoded_from_common_encodings(tmp_path: Path, encoding: st
     content = '127.0.0.1\r\n\r\n# Büro\r"127.0.0.1",\r\n'.encode(encoding)
     (tmp_path / "hosts").write_bytes(content)
     for source in (["--from", str(tmp_path / "hosts")], ["-"]):
-        done = CliRunner().invoke(main, ["add", *source, "--json"], input=content)
+        done = CliRunner().invoke(main, ["inspect", *source, "--json"], input=content)
         assert list(json.loads(done.stdout)["left_out"].values()) == ["this host"]
 
 
 def test_invalid_host_error_reports_its_line_number() -> None:
-    assert "line 2: 'mx:x' is not a valid host" in CliRunner().invoke(main, ["add", "-"], input="\nmx:x").stderr
+    assert "line 2: 'mx:x' is not a valid host" in CliRunner().invoke(main, ["inspect", "-"], input="\nmx:x").stderr
 
 
 @encodings
@@ -132,7 +132,7 @@ def test_oversized_value_error_states_the_size_limit(directory: Path, size: int)
 READERS = {
     "config set a/b --file /dev/zero": "more than 4194304 bytes",
     "config set a/b --file -": "more than 4194304 bytes",
-    "add --from /dev/zero": "more than 1048576 bytes",
+    "inspect --from /dev/zero": "more than 1048576 bytes",
     "add -": "more than 1048576 bytes",
     "join 127.0.0.1:1 --no-firewall": "line 1: it is not UTF-8 text",
     "certs export --request /dev/zero out": "more than 4194304 bytes",

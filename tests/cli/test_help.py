@@ -11,6 +11,7 @@ from click.shell_completion import ShellComplete
 from click.testing import CliRunner, Result
 
 from raftcluster.cli.command_table import SECTIONS
+from raftcluster.cli.common import PlainCommand
 from raftcluster.cli.main import main
 
 NAMES = [name for section in SECTIONS.values() for name in section]
@@ -30,6 +31,55 @@ def assert_exists(usage: str) -> None:
             assert isinstance(command, click.Group), usage
             assert word in command.commands, usage
             command = command.commands[word]
+
+
+def all_commands(command: click.Command = main, *path: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
+    yield path, command
+    if isinstance(command, click.Group):
+        for name, each in command.commands.items():
+            yield from all_commands(each, *path, name)
+
+
+@pytest.mark.slow
+def test_every_command_accepts_the_short_help_option() -> None:
+    for path, _ in all_commands():
+        done = invoke(*path, "-h")
+        assert (done.exit_code, done.stdout) == (0, invoke(*path, "--help").stdout), path
+
+
+def test_every_command_takes_negative_numbers_as_values() -> None:
+    for path, command in all_commands():
+        assert isinstance(command, PlainCommand), path
+        # click would cut such an option out of a number.
+        assert not any(re.fullmatch("-[0-9.eE]", name) for each in command.params for name in each.opts), path
+
+
+def parse_set(*words: str) -> dict[str, object]:
+    return dict(all_commands())["config", "set"].make_context("set", list(words)).params
+
+
+@pytest.mark.parametrize("number", ["-5", "-0.25", "-.5", "-1e-3", "-2E+3"])
+def test_negative_number_is_a_value_in_any_position(number: str) -> None:
+    for words in (
+        ["bonus", number, "--reason", "-1", "--text"],
+        ["--text", "--reason=-1", "bonus", number],
+        ["bonus", "--reason", "-1", "--text", "--", number],
+    ):
+        found = parse_set(*words)
+        assert [found[name] for name in ("key", "value", "reason", "text")] == ["bonus", number, "-1", True]
+
+
+@pytest.mark.parametrize("option", ["--txet", "-text", "-x", "-5x", "--5", "-e5", "-5=1"])
+def test_mistyped_option_never_becomes_a_value(option: str) -> None:
+    for words in (["bonus", option], ["-5", option], ["bonus", option, "--reason", "-1"]):
+        with pytest.raises(click.NoSuchOption):
+            parse_set(*words)
+
+
+def test_suggestion_repeats_the_directory_only_for_this_host() -> None:
+    said = invoke("-C", "/srv/my node", "remove", "mx3").output
+    assert "`raftcluster -C '/srv/my node' members remove HOST`" in said
+    assert "on it: raftcluster destroy" in said
 
 
 def test_help_output_fits_on_one_screen() -> None:
@@ -62,6 +112,8 @@ def test_help_sections_list_every_registered_command() -> None:
 @pytest.mark.parametrize(
     ("guess", "advice"),
     [
+        ("add", "invite HOST"),
+        ("add", "inspect HOST"),
         ("remove", "members remove HOST"),
         ("leave", "members remove HOST"),
         ("leave", "destroy --this-host"),
@@ -76,8 +128,8 @@ def test_help_sections_list_every_registered_command() -> None:
 def test_unknown_command_error_suggests_the_intended_command(guess: str, advice: str) -> None:
     done = invoke(guess, "mx3")
     assert done.exit_code == 2
-    assert f"`raftcluster {advice}" in done.output
-    for usage in re.findall(r"`raftcluster (.*?)`", done.output):
+    assert f"raftcluster {advice}" in done.output
+    for usage in re.findall(r"(?:`|: )raftcluster (?!\[)([^`\n]*)", done.output):
         assert_exists(usage)
 
 

@@ -195,7 +195,7 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
     )
     one.write("/etc/corosync/corosync.conf", conf)
     one.write("/root/hosts.txt", "# the third\nadmin@mx3.test:9778\n10.77.0.2\n")
-    code, listed, said = site.command("add", "--autodetect", "--yes", "--from", "/root/hosts.txt", "mx2.test")
+    code, listed, said = site.command("inspect", "--autodetect", "--yes", "--from", "/root/hosts.txt", "mx2.test")
     assert code == 0, said
     told = {each["name"]: (each["addresses"], each["port"], each["user"], each["realm"]) for each in listed["hosts"]}
     assert told == {
@@ -207,7 +207,7 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
     assert any("corosync.conf" in each for each in sources["mx2.test"])
 
     # Nothing is taken unasked.
-    code, listed, said = site.command("add", "--autodetect")
+    code, listed, said = site.command("inspect", "--autodetect")
     assert (code, listed["hosts"]) == (0, [])
     assert "to use mx2.test, mx3.test, add --yes" in said
 
@@ -229,7 +229,7 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
 
     # Hosts of another realm are refused by name.
     three.output_of("sh", "-c", "base64 -d > /etc/krb5.keytab", stdin=KEYTAB)
-    code, listed, said = site.command("add", "mx2.test", "mx3.test")
+    code, listed, said = site.command("inspect", "mx2.test", "mx3.test")
     assert (code, listed["error"]["code"]) == (16, "mixed-realms")
     assert "mx3.test: EXAMPLE.ORG; mx2.test: standalone" in said
 
@@ -242,7 +242,7 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
     others = {("mx4.test", "SSH reachable"), ("nowhere.test", "name resolves")}
     assert set(found) == others | {(name, "trust realm") for name in ("mx2.test", "mx3.test")}, said
     assert all(each["remedy"] for each in found.values())
-    code, listed, said = site.command("add", "mx2.test", "10.77.0.1")
+    code, listed, said = site.command("inspect", "mx2.test", "10.77.0.1")
     assert code == 0, said
     assert listed["left_out"] == {"mx1.test": "this host"}
     assert listed["hosts"][0]["problems"] == []

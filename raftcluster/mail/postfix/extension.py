@@ -161,7 +161,7 @@ class Watcher(Background):
         if self._failures >= FAILURES_BEFORE_ALARM:
             self.failure = (
                 f"{cause}; a setting that loses mail would go unnoticed "
-                "(run `raftcluster postfix check` on that host as the node's user, and fix what it reports)"
+                "(run raftcluster postfix check on that host as the node's user, and fix what it reports)"
             )
 
     def _check(self, use: PostfixUse) -> str:

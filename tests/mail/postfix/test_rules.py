@@ -249,7 +249,7 @@ def test_unparsable_main_cf_raises_an_alarm_until_fixed_or_removed(
         eventually(lambda: "main.cf, line 4" in run(directory, "health").stdout)
         health = run(directory, "health")
         assert health.returncode == 1
-        assert "run `raftcluster postfix check` on that host as the node's user" in health.stdout
+        assert "run raftcluster postfix check on that host as the node's user" in health.stdout
 
         PostfixDirectory(tmp_path, "")
         eventually(lambda: run(directory, "health").returncode == 0)
