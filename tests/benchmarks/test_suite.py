@@ -62,7 +62,7 @@ def test_our_failures_and_unmeasured_rivals_fail_the_run(name, samples, fails):
     assert bool(systems.failure(CASES[name], Row("", 1, 1, "", "rate", samples))) == fails
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_failed_round_gives_exit_code_1(run, monkeypatch, capsys):
     def start(self):
         raise OSError("the disk is full")

@@ -13,7 +13,7 @@ import pytest
 from tests.hosts.installation.samples import publish_setuptools, publish_source
 from tests.support.checkout import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 ARGUMENTS = "--dry-run --no-cache-dir sample"
 PIP = f'"$0/bin/python" -m pip install {ARGUMENTS}'

@@ -62,7 +62,7 @@ def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None
         assert any(fnmatch(path if "/" in pattern else Path(path).name, pattern) for pattern in patterns), path
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
@@ -88,7 +88,7 @@ def test_pytest_arguments_select_the_expected_test_groups(project: Path, argumen
     assert set(re.findall(r"::test_(\w+)", listed)) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", ["", "-p xdist -n 2"])
 def test_plain_pytest_imports_no_end_to_end_test_and_names_the_other_tiers(project: Path, options: str) -> None:
     (project / "tests/e2e/test_g.py").write_text("raise ImportError")
@@ -99,7 +99,7 @@ def test_plain_pytest_imports_no_end_to_end_test_and_names_the_other_tiers(proje
     assert "ImportError" in run_pytest(project, f"-m root {options}").stdout
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", ["", "-p xdist -n 2"])
 def test_long_user_name_does_not_lengthen_the_paths_of_quick_tests(
     project: Path, options: str, monkeypatch: pytest.MonkeyPatch
@@ -109,7 +109,7 @@ def test_long_user_name_does_not_lengthen_the_paths_of_quick_tests(
     assert "2 passed" in run_pytest(project, options).stdout
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_misspelled_part_fails_every_run(project: Path) -> None:
     write_test(project, "orphan", "tests/node/test_f.py", "pytest.mark.nightly(part='soap')")
     done = run_pytest(project, "")
@@ -117,7 +117,7 @@ def test_misspelled_part_fails_every_run(project: Path) -> None:
     assert "test_orphan would never run" in done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_packages_are_installed_only_on_request_and_for_the_selected_tests(project: Path) -> None:
     for arguments in ("--part soak", "--install"):
         assert run_pytest(project, arguments).returncode == 0
@@ -131,7 +131,7 @@ def test_guide_lists_every_nightly_part() -> None:
     assert re.findall(r"^\| `([\w-]+)`", section, re.MULTILINE) == list(PARTS)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", ["", "-p xdist -n 2"])
 def test_failed_installation_stops_the_run_with_its_reason(project: Path, options: str) -> None:
     (project / "run").write_text("#!/bin/sh\nexit 3")

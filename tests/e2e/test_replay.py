@@ -18,6 +18,7 @@ from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
 
+@pytest.mark.nightly
 def test_simulated_policy_request_equals_a_real_postfix_request(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path
 ) -> None:

@@ -1,7 +1,7 @@
 """The command line of the simulation.
 
     python -m tests.simulation --ci
-        Run 1,000 seeds over the full profiles and 1,000 over the light ones.
+        Run 500 seeds over the full profiles and 500 over the light ones.
     python -m tests.simulation --profile power --seeds 0:200
         Run some seeds of one profile.
     python -m tests.simulation --profile power --seed 17 --story
@@ -48,7 +48,7 @@ from tests.simulation.profiles import PROFILES
 from tests.simulation.reconciler import DATE_CHECKS
 from tests.simulation.simulation import LIGHT, Outcome, simulate
 
-CI_SEEDS: Final = 1_000
+CI_SEEDS: Final = 500
 GC_THRESHOLD: Final = 20_000  # net allocations between two garbage collections
 BATCH_SEEDS: Final = 10  # seeds that a worker takes at once
 LONG_BATCH_SEEDS: Final = 100  # seeds per line of the list of those done

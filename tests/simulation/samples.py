@@ -7,9 +7,9 @@ from tests.simulation.profiles import PROFILES
 from tests.simulation.simulation import LIGHT
 
 EACH_NIGHT = {
-    **dict.fromkeys(PROFILES, 20),
-    **dict.fromkeys(LIGHT, 100),
+    **dict.fromkeys(PROFILES, 40),
+    **dict.fromkeys(LIGHT, 200),
     # These runs are cheap, and some of their failures show in only one of several thousand.
-    **dict.fromkeys(rollbacks.PROFILES, 600),
-    **dict.fromkeys(clones.PROFILES, 200),
+    **dict.fromkeys(rollbacks.PROFILES, 700),
+    **dict.fromkeys(clones.PROFILES, 300),
 }
