@@ -11,13 +11,14 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import app_option
-from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
+from raftcluster.cli.common import Command, author, confirmed, control, data_directory, fail, progress, reason_option
 from raftcluster.cli.destroy_plan import cluster_plan
-from raftcluster.errors import NotRunning, RaftclusterError, Unavailable
+from raftcluster.errors import Incomplete, NotRunning, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.internal.system.launcher import CLEARING_ADVICE, clearing_advice, this_host_command
 from raftcluster.lifecycle import host_teardown, teardown_watch
+from raftcluster.lifecycle.destruction import unreached_error
 
 
 @click.command(cls=Command)
@@ -51,9 +52,9 @@ def destroy(
     Also deletes held mail and firewall rules, and uninstalls raftcluster where it was installed by `push`. The shared
     tables are left in place, so that mail keeps flowing.
 
-    Before anything is deleted, a majority of the voters signs a proof of the destruction, called the tombstone. A
-    member that is down deletes its data when it comes back and receives the tombstone from another host. Hosts that
-    were removed earlier are not reached, even with --every-node: clear each of them with --this-host.
+    Before anything is deleted, a majority of the voters signs a proof of the destruction, called the tombstone. If
+    a member is down, the command names it and exits with 12. Hosts that were removed earlier are not reached either.
+    On each such host, use --this-host, with --keep-data unless you want to delete its data.
 
     With --this-host, the cluster and the other hosts are not affected. The command refuses a working member: run
     `raftcluster members remove` first. If either form is interrupted, run it again.
@@ -113,6 +114,8 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
         event_id = control().destroy(
             name, every_node=every_node, keep_software=keep_software, reason=reason, author=author()
         )
+    except Incomplete as error:  # The report at the end names the members that have still not confirmed.
+        event_id = error.subject
     except RaftclusterError as error:
         # Another `destroy` may have taken the node away in the meantime.
         if earlier := host_teardown.finish_destruction(directory, name):
@@ -121,7 +124,7 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node; or remove the other members first"
         elif error.code == Unavailable.code:
-            way_out = f"if the quorum is lost for good, run on each host: {this_host_command(directory)}"
+            way_out = f"if the quorum is lost for good, on each host {clearing_advice(this_host_command(directory))}"
             error.remedy = "; ".join(filter(None, [error.remedy, way_out]))
         raise
     last = teardown_watch.follow(control().teardown.progress, Path(control().path), directory, _show_progress)
@@ -142,21 +145,19 @@ def _removed_hosts_notes() -> list[str]:
         return []
     return [
         f"hosts that were removed earlier are not affected: {', '.join(sorted(removed))}",
-        "if one of them still has this cluster's data, run there: raftcluster destroy --this-host",
+        f"on one that still has this cluster's data, {CLEARING_ADVICE}",
     ]
 
 
 def _report(outcome: str, event_id: str, tombstone: str | None, keep_software: bool, notes: Sequence[str] = ()) -> None:
     missing = teardown_watch.unconfirmed_members(data_directory(), event_id)
-    lines = [f"{outcome}; recorded as event {event_id} on each node; the tombstone is in {tombstone}"]
-    lines += map(output.text, notes)
-    for name in missing:
-        lines += [
-            f"{name} has not confirmed. If it was down, it gets the tombstone when it returns; otherwise run there:",
-            "  raftcluster destroy --this-host",
-        ]
+    lines = [f"{outcome}; recorded as event {event_id}; the tombstone is in {tombstone}", *map(output.text, notes)]
     text = _carry_option("\n".join(lines), keep_software)
     output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, text)
+    if missing:
+        error = unreached_error(missing, event_id)
+        error.remedy = _carry_option(error.remedy, keep_software)
+        fail(error)
 
 
 def _apply_tombstone(data: bytes, app: str | None) -> None:

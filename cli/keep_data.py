@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import how_to_start, load_app
-from raftcluster.cli.common import author, confirmed, control, data_directory, progress
+from raftcluster.cli.common import author, confirmed, control, data_directory, fail, progress
 from raftcluster.cli.destroy_plan import cluster_plan
-from raftcluster.errors import NotRunning, RaftclusterError
+from raftcluster.errors import Incomplete, NotRunning, RaftclusterError
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle import host_teardown, leaving, teardown_watch
+from raftcluster.lifecycle.destruction import unreached_error
+
+_TWO_CLUSTERS: Final = (
+    "this host was not removed, as far as it knows, so the other members may go on as a separate cluster; "
+    "if they do, remove this host there"
+)
 
 
 def dismantle(confirm: str | None, *, every_node: bool, dry_run: bool, app: str | None, reason: str) -> None:
@@ -29,6 +36,8 @@ def dismantle(confirm: str | None, *, every_node: bool, dry_run: bool, app: str 
                 progress(cluster_plan(control().teardown.plan(keep_data=True), in_full=False))
             name = confirmed(confirm)
             event_id = control().destroy(name, every_node=every_node, keep_data=True, reason=reason, author=author())
+    except Incomplete as error:  # The report at the end names the members that have still not confirmed.
+        event_id = error.subject
     except RaftclusterError as error:
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node"
@@ -36,6 +45,8 @@ def dismantle(confirm: str | None, *, every_node: bool, dry_run: bool, app: str 
             error.remedy += f"; to go on alone with only this host, run {this_host_command(path)} --keep-data"
         raise
     finish(event_id, app)
+    if missing := teardown_watch.unconfirmed_members(path, event_id):
+        fail(unreached_error(missing, event_id))
 
 
 def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -> None:
@@ -43,37 +54,41 @@ def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -
     path = data_directory()
     event_id = leaving.unfinished_event(path)
     call = partial(internals(control().teardown).destroy_this_host, keep_data=True)
+    warning = f"warning: {_TWO_CLUSTERS}" if not event_id and leaving.has_other_members(path) else ""
     if dry_run or (confirm is None and not event_id):
         node = leaving.read_node(path)
         host_teardown.call_if_running(path, partial(call, "", dry_run=True))  # A working member refuses.
         steps = leaving.plan(path)
-        plan = output.numbered(node["name"], steps)
+        plan = f"{output.numbered(node['name'], steps)}\n{warning}".rstrip()
         if dry_run:
             output.result({"changed": False, "event_id": None, "steps": steps}, plan)
             return
         progress(plan)
+    was_stopped = False
     if not event_id:
         name = confirmed(confirm)
         event_id = host_teardown.call_if_running(path, partial(call, name, reason=reason, author=author()))
+        was_stopped = not event_id
         event_id = event_id or _leave_stopped(name, app, reason)
-    finish(event_id, app)
+    if warning and confirm is not None:  # Otherwise the plan has shown it.
+        progress(warning)
+    finish(event_id, app, was_stopped=was_stopped)
 
 
-def finish(event_id: str, app: str | None) -> None:
+def finish(event_id: str, app: str | None, *, was_stopped: bool = False) -> None:
     """Wait until this node has left with the event `event_id`, take over if it has stopped, and print the result."""
     path = data_directory()
     leaving.wait_until_left(path, event_id)
     if leaving.unfinished_event(path):
+        was_stopped = True
         _leave_stopped("", app, "")
     node = leaving.read_node(path)
     missing = teardown_watch.unconfirmed_members(path, event_id)
     lines = [f"{node['name']} is now a cluster of one, with the id {node['cluster_id']}; recorded as event {event_id}"]
-    lines += [
-        f"{name} has not confirmed. If it was down, it does the same when it returns; otherwise run there: "
-        "raftcluster destroy --this-host --keep-data"
-        for name in missing
-    ]
-    lines.append(f"a node that was running under `serve` restarts by itself; otherwise, {how_to_start(app)}")
+    start = how_to_start(app)
+    lines.append(
+        start if was_stopped else f"a node that was running under `serve` restarts by itself; otherwise, {start}"
+    )
     report = {"event_id": event_id, "node": node["name"], "cluster_id": node["cluster_id"], "missing": missing}
     output.result(report, "\n".join(lines))
 

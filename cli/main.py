@@ -30,7 +30,7 @@ Look at the cluster:
 Remove hosts:
   members remove HOST       Remove HOST, whether it is running or not.
   members replace OLD NEW   Remove OLD, and print a token that lets NEW join.
-  destroy --this-host       On a removed host: delete the node and its data.
+  destroy --this-host       On a removed host: --keep-data, or else delete it.
   destroy --every-node      Tear down the whole cluster, on every host.
 Mail:
   greylist, quarantine      Manage the shared greylist, and held mail.
@@ -41,9 +41,10 @@ COMMAND -h describes a command. --help-all lists all commands and options.
 """
 """The text of --help. Together with the next shell prompt, it must fit 24 lines of 80 columns."""
 
+_CLEAR: Final = "raftcluster destroy --this-host --keep-data\nWithout --keep-data, that deletes its data."
 _REMOVE: Final = (
     "To remove a host from the cluster, run `raftcluster members remove HOST` on any member.\n"
-    "Then clear that host by running this on it: raftcluster destroy --this-host"
+    f"Then run this on it: {_CLEAR}"
 )
 _SUGGESTIONS: Final = {
     **dict.fromkeys(("remove", "rm", "delete", "evict", "kick", "leave"), _REMOVE),
@@ -52,7 +53,7 @@ _SUGGESTIONS: Final = {
     **dict.fromkeys(("list", "ls", "member", "nodes", "hosts"), "To list the hosts, run `raftcluster members list`."),
     **dict.fromkeys(("create", "bootstrap"), "To create a cluster, run `raftcluster init --name CLUSTER`."),
     **dict.fromkeys(("start", "run"), "To run the node in the foreground, run `raftcluster serve`."),
-    **dict.fromkeys(("reset", "clear"), "To clear a removed host, run on it: raftcluster destroy --this-host"),
+    **dict.fromkeys(("reset", "clear"), f"To clear a removed host, run on it: {_CLEAR}"),
     "teardown": "To tear down the whole cluster, run `raftcluster destroy --every-node`.",
     "help": "Run `raftcluster --help` for the everyday commands, or `raftcluster --help-all` for all of them.",
 }

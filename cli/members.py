@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import shlex
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 import click
 
@@ -26,7 +27,12 @@ from raftcluster.cli.common import (
 )
 from raftcluster.errors import NotRunning, RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name
+from raftcluster.internal.limits import REMOVAL_NOTICE_DAYS
 from raftcluster.internal.records import plain
+from raftcluster.internal.system.launcher import CLEARING_ADVICE, clearing_advice
+
+CENSUS_SECONDS: Final = 10.0
+"""How long a removal goes on counting the held messages that no remaining member has."""
 
 observer_option = click.option(
     "--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes."
@@ -149,6 +155,8 @@ def remove(name: str, force: bool, reason: str) -> None:
     else:
         if may_miss_it:
             _warn_of_missed_removal(removed["name"])
+        if may_miss_it or force:
+            _warn_of_only_copies(removed["name"])
     name = removed["name"]
     if removed["role"] != "removed":
         done = f"removed {name}"
@@ -169,16 +177,36 @@ def _may_miss_removal(name: str) -> bool:
 
 def _warn_of_missed_removal(name: str) -> None:
     progress(
-        f"if {name} was down or unreachable, it could not be told, and may keep answering without a quorum: "
-        "take its node out of Postfix or your application there, and clear that host"
+        f"if {name} was down or unreachable, it learns of its removal only if it reaches a member within "
+        f"{REMOVAL_NOTICE_DAYS} days"
     )
 
 
+def _warn_of_only_copies(name: str) -> None:
+    """Warn if the remaining members lack held messages. The removal checks that only for a member that runs."""
+    end = time.monotonic() + CENSUS_SECONDS
+    number = 0
+    after = ""
+    try:
+        while True:
+            page = control().call("quarantine.census", after=after)
+            number += len(page["lost"]) + len(page["unknown"])
+            after = page["next"]
+            if not after or time.monotonic() >= end:
+                break
+    except RaftclusterError:  # The cluster has no mail, or this node was the one that was removed.
+        return
+    if number:
+        count = f"at least {number}" if after else number
+        progress(f"warning: {name} may have the only copy of held messages ({count}), so keep its data")
+    elif after:
+        progress(f"before you delete the data of {name}, check with `raftcluster verify` that no held mail is missing")
+
+
 def _how_to_clear(name: str, *, joins_again: bool = False) -> str:
-    advice = f"to delete its data, keys and firewall rules, run on {name}: raftcluster destroy --this-host"
     if joins_again:
-        return f"{advice} --keep-software"
-    return f"{advice}\nadd --keep-software if you will run raftcluster on that host again"
+        return f"on {name}, {clearing_advice('raftcluster destroy --this-host --keep-software')}"
+    return f"on {name}, {CLEARING_ADVICE}\nif you delete the data, add --keep-software to keep the program"
 
 
 def _own_removal(name: str) -> dict[str, str] | None:
@@ -224,6 +252,8 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
         output.result(invited, partial(_show_replacement, old))
         if may_miss_it:
             _warn_of_missed_removal(old)
+        if may_miss_it or force:
+            _warn_of_only_copies(old)
 
 
 def _show_replacement(old: str, invited: dict[str, Any]) -> None:

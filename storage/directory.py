@@ -57,7 +57,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.internal.system import forks
 from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, as_caller, caller_identity, may_read
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
-from raftcluster.internal.system.launcher import reuse_command
+from raftcluster.internal.system.launcher import clearing_advice, reuse_command
 from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.internal.system.volumes import SYSTEM_NAMES, own_names
 
@@ -412,7 +412,7 @@ def _exists_error(root: Path) -> StorageRefusal:
     remedy = f"start its node, choose another directory, or delete the node with {reuse_command(root)}"
     if knows_removal(root):
         text += ", and its node was removed from its cluster"
-        remedy = f"delete that node with {reuse_command(root)}, and try again"
+        remedy = f"first {clearing_advice(reuse_command(root))}"
     return StorageRefusal(text, subject=str(root), remedy=remedy)
 
 

@@ -465,7 +465,7 @@ CATALOGUE: Final = {
             "members-not-heard",
             "warning",
             "the cluster was destroyed (event {event_id}); {members} have not confirmed it",
-            "These members had not confirmed the destruction. They remove themselves when they return.",
+            "These members had not confirmed the destruction, and may still have the cluster's data and keys.",
         ),
         EventKind(
             "5d0c7a1e-8f43-4b6a-9c27-3e91b4d6f058",

@@ -22,6 +22,7 @@ from typing import Any, Final
 from raftcluster.codec import Value
 from raftcluster.errors import (
     FrameError,
+    Incomplete,
     MissingPrivilege,
     RaftclusterError,
     Refusal,
@@ -43,10 +44,10 @@ from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
-from raftcluster.internal.system.launcher import local_command, this_host_command
+from raftcluster.internal.system.launcher import CLEARING_ADVICE, local_command, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.membership.api import administer, check_note, facts_of, read
+from raftcluster.membership.api import POLL_INTERVAL, administer, check_note, facts_of, read
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.state.records import Member, rejected
@@ -69,9 +70,11 @@ _PLAN_OPTIONS: Final = ("keep_software", "keep_data")
 """The keys that a request for a member's teardown plan may have besides "plan". Each is present only if it is true."""
 _DISK_FULL: Final = "cannot keep its data, because its disk is full"
 UNREACHED: Final = (
-    "is down: when it returns it asks the other hosts for the tombstone and does all of this automatically; "
-    "or run there: raftcluster destroy --this-host"
+    f"is down, and learns of this only if a node runs on another of these hosts when it returns; "
+    f"otherwise, on that host, {CLEARING_ADVICE}"
 )
+REACH_SECONDS: Final = 2.0
+"""How long `destroy` waits for all members to answer a ping. That is enough to replace a link."""
 QUORUM_SECONDS: Final = 5.0
 """How long a node must be without a quorum before it may be torn down alone.
 
@@ -95,14 +98,16 @@ class ClusterDestruction:
         open_stream: Callable[[str, str], TlsStream],
         recorder: Recorder,
         quorum: Callable[[], Quorum],
+        answered_since: Callable[[float], frozenset[str]],
         on_destroyed: Callable[[], None],
         notes: Callable[[], Sequence[str]] = tuple,
         divisibles: Sequence[Divisible] = (),
     ) -> None:
         """Store the parts of the node that the destruction needs.
 
-        `on_destroyed` must close the node and remove its data, from another thread. `notes` returns the notes that the
-        node's extensions have for the operator.
+        `answered_since` pings the members, and returns those that have answered since a monotonic time. `on_destroyed`
+        must close the node and remove its data, from another thread. `notes` returns the notes that the node's
+        extensions have for the operator.
         """
         self._host = host
         self._directory = directory
@@ -111,6 +116,7 @@ class ClusterDestruction:
         self._on_destroyed = on_destroyed
         self._marking = threading.Lock()
         self._quorum = quorum
+        self._answered_since = answered_since
         self._notes = notes
         self._divisibles = divisibles
 
@@ -134,18 +140,22 @@ class ClusterDestruction:
         Raises:
             Rejected: The cluster has a different name, or there are other members and `every_node` is not set.
             TryAgain: Too few of the members that must sign the tombstone are up (code `endorsement-needed`).
+            Incomplete: The decision is committed, but some members did not answer. The `subject` is the event's id.
         """
         view = read(self._host)
         if view.destruction is not None and confirm == facts_of(view).name:
             event_id = view.destruction.event_id  # The other members may be gone by now, so do not ask for a quorum.
+            silent = view.live().keys() - self._quorum().up
         elif keep_data:
             if confirm == facts_of(view).name and (earlier := self._finished_leave()):
                 return earlier
             self.plan(keep_data=True)  # It raises if a member cannot keep its data.
+            silent = self._silent_members()
             command = ["dismantle", str(uuid.uuid4()), confirm, every_node, reason]
             event_id = str(administer(self._host, command, author, reason))
         else:
             self._check_signers()
+            silent = self._silent_members()
             command = ["destroy", str(uuid.uuid4()), confirm, every_node, reason, keep_software]
             event_id = str(administer(self._host, command, author, reason))
         with suppress(Unavailable):  # The node may have closed already.
@@ -154,7 +164,18 @@ class ClusterDestruction:
             outcome = "keep" if view.is_dismantled else "delete"
             text = f"cluster {confirm} is already being destroyed, and its members {outcome} their data"
             raise rejected("destroyed", text, subject=confirm)
+        silent.difference_update(view.destruction.recorded if view.destruction else ())
+        if names := sorted(each.name for each in view.live().values() if each.node_id in silent):
+            raise unreached_error(names, event_id)
         return event_id
+
+    def _silent_members(self) -> set[str]:
+        """Return the ids of the members that answer no ping. After the decision, the node may close at any moment."""
+        members = set(read(self._host).live())
+        since = time.monotonic()
+        while (silent := members - self._answered_since(since)) and time.monotonic() - since < REACH_SECONDS:
+            threading.Event().wait(POLL_INTERVAL)
+        return silent
 
     def _finished_leave(self) -> str:
         """If this node has left a cluster with its data and has been alone since, return the event's id, or else ""."""
@@ -281,7 +302,7 @@ class ClusterDestruction:
             return list(pool.map(lambda member: self._plan_of(member, options), members))
 
     def _plan_of(self, member: Member, options: Mapping[str, bool]) -> dict[str, Value]:
-        steps = [f"{UNREACHED} --keep-data" if options.get("keep_data") else UNREACHED]
+        steps = [UNREACHED]
         reached = False
         try:
             own = member.node_id == self._host.id
@@ -358,6 +379,16 @@ class ClusterDestruction:
         if set(request) == {"tombstone"} and isinstance(request["tombstone"], str):
             return find_tombstone(self._directory.path, request["tombstone"])
         raise Rejected("unsupported request", subject=stream.address)
+
+
+def unreached_error(names: Sequence[str], event_id: str) -> Incomplete:
+    """Return the error for a destruction that goes ahead, although it has not reached the members `names`."""
+    return Incomplete(
+        f"the cluster has ended, but these hosts were not reached, and may still have its data and keys: "
+        f"{', '.join(names)}",
+        subject=event_id,
+        remedy=f"on each of them, {CLEARING_ADVICE}",
+    )
 
 
 def _firewall_step(node: Mapping[str, Any]) -> str:

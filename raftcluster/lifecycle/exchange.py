@@ -74,6 +74,15 @@ def check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying
             )
 
 
+def remove_firewall(old: Mapping[str, Any]) -> None:
+    """Delete the firewall table of the stopped member `old`. If that node runs again, it creates the table anew.
+
+    The table would drop the packets of the new cluster's members, beginning with their trial of this host's address.
+    """
+    if old.get("firewall"):
+        Nft().remove_table(old["node_id"], old["listen"][1], old["before"])
+
+
 def decide(directory: DataDirectory, old: Mapping[str, Any], *, keeps_data: bool = False) -> None:
     """Commit to replacing the member `old` with the one in the staging folder."""
     directory.write(REJOIN, json.dumps({"node": old, KEEPS_DATA: keeps_data}).encode())
@@ -87,8 +96,7 @@ def finish(directory: DataDirectory, staying: Collection[str]) -> None:
     stage = staging_folder(directory, old)
     aside = root / FORMER / old["node_id"]
     if not decision.get("aside"):
-        if old.get("firewall"):  # The table is named after the old id, and would keep dropping later members' packets.
-            Nft().remove_table(old["node_id"], old["listen"][1], old["before"])
+        remove_firewall(old)
         directory.write(f"{aside.relative_to(root)}/VERSION", f"{VERSION}\n".encode())
         hand_over(root)  # An application that runs as root has created these files as root.
         _move([each for each in _member_data(root, staying) if each != stage], aside)

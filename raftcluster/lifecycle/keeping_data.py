@@ -88,6 +88,7 @@ def join(
                     # An interrupted call may have used the token. It must be possible to finish that join.
                     with suppress(*[RaftclusterError] if exists(new) else []):
                         replaced = preview(inventory).replaced
+                exchange.remove_firewall(old)
                 ask(new, check)
             _decide(directory, old, replaced)
         return _finish(directory)

@@ -14,11 +14,11 @@ import shutil
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftcluster.errors import InProgress
+from raftcluster.errors import InProgress, RaftclusterError
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
@@ -39,8 +39,9 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.node_record import FORMER_BACKUP, LEFT, has_mail
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.tombstone import Archive
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.migration import Migration
-from raftcluster.storage.directory import LEAVE, MERGE, DataDirectory, archive
+from raftcluster.storage.directory import LEAVE, MERGE, DataDirectory, archive, knows_removal
 
 
 class Application(NamedTuple):
@@ -143,6 +144,16 @@ def read_node(path: Path) -> dict[str, Any]:
 def plan(path: Path) -> list[str]:
     """Return the steps of `leave`, without changing anything."""
     return destruction.leaving_steps(read_node(path))
+
+
+@as_reader()
+def has_other_members(path: Path) -> bool:
+    """Return True if the node in `path` counts itself as one of several members. Leaving then makes two clusters."""
+    directory = DataDirectory.look(path)
+    node = directory.read_node()
+    with suppress(RaftclusterError):  # A node with damaged certificates can leave, too.
+        return not knows_removal(path) and bool(Keystore(directory, node["cluster_id"], node["node_id"]).trust().peers)
+    return True
 
 
 @as_reader()

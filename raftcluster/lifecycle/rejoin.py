@@ -186,6 +186,7 @@ def rejoin(
                 reason=reason,
                 progress=progress,
             )
+            exchange.remove_firewall(old)
             try:
                 new = _join(directory, old, address, invitation, ask)
             except RaftclusterError as failure:

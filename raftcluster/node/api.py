@@ -588,6 +588,9 @@ class CoreNodeApi(Closing):
             StorageFull: `keep_data` is set, and a member's disk is full.
             Unavailable: The decision was not committed.
             OutcomeUnknown: The decision may have been committed.
+            Incomplete: The decision is committed, but the members that the message names did not answer. They keep
+                their data and keys until they reach another host's node, or until you call `destroy_host` there. The
+                error's `subject` is the event's id.
         """
         return self._membership.destruction.destroy(
             confirm,

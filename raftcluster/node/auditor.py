@@ -17,7 +17,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import RaftclusterError, Removed, Unavailable
 from raftcluster.events.audit import AuditTrail
 from raftcluster.events.recorder import Recorder
 from raftcluster.hosts.installation import artefact
@@ -191,7 +191,7 @@ class Auditor(Background):
             self._check_leader()
             is_complete = True
             self._job.note_success()
-        except Unavailable as error:  # The node is closing, or the tick thread is late.
+        except (Unavailable, Removed) as error:  # The node is closing or was removed, or the tick thread is late.
             log.debug("audit postponed: %s", error)
         except RaftclusterError as error:
             self._job.note_failure(error)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from raftcluster.hosts.firewall.reconciler import AddressCache, FirewallReconcil
 from raftcluster.hosts.firewall.table import table_name
 from raftcluster.internal.arguments import host_of
 from raftcluster.internal.host import Host
+from raftcluster.internal.limits import REMOVAL_NOTICE_DAYS
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.state.records import Invitation, Member
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
@@ -27,6 +29,43 @@ FORMER_DAYS: Final = 90
 
 No certificate is valid for longer than this.
 """
+ABSENT_REMOVED_SECONDS: Final = REMOVAL_NOTICE_DAYS * 86_400
+"""How long a member that did not answer during its removal is still admitted, so that it learns of it on its return."""
+RUNNING_REMOVED_SECONDS: Final = 30
+"""How long a member that answered during its removal is still admitted.
+
+Its links may close before it has the entry that removes it, and it then asks within seconds. After that it is shut out,
+whether or not it cooperates.
+"""
+
+
+class _RemovalWatch:
+    """Finds out which members answer a ping while they are being removed. A link alone outlasts a silent host."""
+
+    def __init__(self, host: Host, mesh: Mesh) -> None:
+        self._host = host
+        self._mesh = mesh
+        self._removing = ""
+        self._since = 0.0
+        self._answered: set[str] = set()
+
+    def on_apply(self) -> None:
+        """Look at the member that is being removed, or that this entry has removed. Runs on the tick thread."""
+        if self._removing in self._mesh.links() and self._removing not in self._mesh.probe(self._since):
+            self._answered.add(self._removing)
+        removing = self._host.query("cluster", lambda rows, _: ClusterTables(rows).removing())
+        if removing != self._removing:
+            self._removing = removing
+            if removing:
+                self._since = time.monotonic()
+                self._mesh.probe(self._since)
+
+    def admissions(self, view: ClusterView) -> dict[str, int]:
+        """Return the value for `WantedRules.removed`. May be called from any thread."""
+        return {
+            node_id: RUNNING_REMOVED_SECONDS if node_id in self._answered else ABSENT_REMOVED_SECONDS
+            for node_id in view.members.keys() - view.live().keys()
+        }
 
 
 def firewall_reconciler(
@@ -48,6 +87,7 @@ def firewall_reconciler(
     """
     if not facts.get("firewall"):
         return None
+    removals = _RemovalWatch(host, mesh)
 
     def wanted_rules() -> WantedRules:
         view, invitations = host.query(
@@ -66,6 +106,7 @@ def firewall_reconciler(
             moved=frozenset(current_hosts - recorded_hosts),
             listed=frozenset(listed for listed, _ in roster.hosts.values()) if roster else frozenset(),
             joined_from=_joined_from(others, invitations),
+            removed=removals.admissions(view),
         )
 
     def resolve(name: str) -> list[str]:
@@ -88,6 +129,7 @@ def firewall_reconciler(
         peer_host, _ = peer.address
         peer_hosts[peer.node_id] = peer_host
     reconciler.prepare(peer_hosts)
+    host.on_apply("cluster", lambda index: removals.on_apply())
     host.on_apply("cluster", lambda index: reconciler.wake())
     return reconciler
 

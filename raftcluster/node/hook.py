@@ -9,7 +9,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Any, Final
 
-from raftcluster.errors import Unavailable
+from raftcluster.errors import Removed, Unavailable
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.concurrency.threads import has_result, run_on_thread
 from raftcluster.internal.own_state import reading_own_state
@@ -111,6 +111,8 @@ class Hook:
             if self._is_built_in:
                 raise
             self._record_fault(f"raises {type(error).__name__} in {self._name}, which may only make local reads", error)
+            return None
+        except Removed:  # The node has stopped as planned, which is no fault of the hook.
             return None
         except WrongAnswerError as error:
             self.answer = None

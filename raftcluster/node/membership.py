@@ -107,7 +107,15 @@ class NodeMembership:
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(
-            host, directory, mesh.open_stream, storage.recorder, voters.quorum, on_destroyed, destroy_notes, divisibles
+            host,
+            directory,
+            mesh.open_stream,
+            storage.recorder,
+            voters.quorum,
+            voters.answered_since,
+            on_destroyed,
+            destroy_notes,
+            divisibles,
         )
 
         # The components that handle join requests.

@@ -38,6 +38,8 @@ def interrupt_teardown(path: Path, software: str) -> None:
 def destroy_as_advised(path: Path, advice: str) -> None:
     words = shlex.split(find(r"raftcluster (-C '[^']+' destroy( --[a-z-]+)+)", advice))
     assert words[:2] == ["-C", str(path)]
+    if "the same without --keep-data to delete" in advice:
+        words.remove("--keep-data")
     done = run(path, *words[2:], given="test\n")
     assert done.returncode == 0, done.stderr
 

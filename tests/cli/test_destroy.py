@@ -265,9 +265,9 @@ def test_replacing_a_member_suggests_wiping_the_old_host(tmp_path: Path, running
         assert replaced.stdout.startswith("rc1.")
         assert replaced.stdout.count("\n") == 1
         assert replaced.stderr.startswith("mx1 has been removed\n")
-        assert "run on mx1: raftcluster destroy --this-host\n" in replaced.stderr
+        assert "on mx1, run raftcluster destroy --this-host --keep-data" in replaced.stderr
         reused = run(path, "members", "replace", "mx1", "mx1", "--address", "127.0.0.1")
-        assert "run on mx1: raftcluster destroy --this-host --keep-software\n" in reused.stderr
+        assert "on mx1, run raftcluster destroy --this-host --keep-software --keep-data" in reused.stderr
         destroyed = run(path, "destroy", "--every-node", "--confirm", "test")
         assert "removed earlier are not affected: mx1\n" in destroyed.stdout
         assert service.wait(SECONDS)
@@ -328,3 +328,24 @@ def test_destroy_is_rejected_when_too_many_members_are_down(tmp_path: Path, monk
         ):
             raftcluster.backup.recover(cluster.path(0), confirm="test")
         assert raftcluster.backup.recover(cluster.path(0), confirm="test").removed == ["mx1", "mx2"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("--keep-data",)])
+def test_destroy_names_a_host_that_it_has_not_reached(
+    tmp_path: Path, running: ExitStack, monkeypatch: pytest.MonkeyPatch, options: tuple[str, ...]
+) -> None:
+    monkeypatch.setattr(destruction, "REACH_SECONDS", 0.1)
+    monkeypatch.setattr("raftcluster.membership.teardown.destruction.FAREWELL_TIMEOUT", 0.1)
+    with Cluster(tmp_path / "hosts", 1, observers=1) as cluster:
+        cluster.stop(1)
+        cluster.stop(0)
+        running.enter_context(Service(cluster.path(0), policy=None, ready_seconds=SECONDS))
+        done = run(cluster.path(0), "destroy", "--every-node", "--confirm", "test", "--json", *options)
+        assert done.returncode == raftcluster.Incomplete.exit_code
+        assert json.loads(done.stdout)["missing"] == ["mx1"]
+        assert "data and keys: mx1 (on each of them, run raftcluster destroy --this-host --keep-data" in done.stderr
+
+        left = run(cluster.path(1), "destroy", "--this-host", "--keep-data", "--confirm", "test")
+        assert (left.returncode, "as a separate cluster" in left.stderr) == (0, True)
+        assert "restarts by itself" not in left.stdout

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from raftcluster.errors import Incomplete
 from raftcluster.hosts.firewall.table import lasting_rules
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode, settle, wait_for_leader
@@ -98,7 +100,7 @@ def test_destroy_cleans_up_all_hosts_including_one_that_was_down(hosts: Hosts, p
     assert [row["reached"] for row in plan] == [True, True, False]
     assert all(any("delete the nftables table" in step for step in row["steps"]) for row in plan[:2])
     done = nodes[2].command("destroy", "--confirm", "e2e", "--every-node", "--reason", "over", "--json", timeout=120)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == Incomplete.exit_code, done.stderr
     said = json.loads(done.stdout)
     assert said["missing"] == ["mx3"]
     for number in (1, 2):
@@ -137,7 +139,7 @@ def test_destroy_cleans_up_all_hosts_including_one_that_was_down(hosts: Hosts, p
     eventually(lambda: len(nodes[1].status()["voters"]) == 2, 60)
 
 
-def test_destroy_cleans_up_a_host_that_was_removed_while_offline(hosts: Hosts, prepared: dict[int, RaftNode]) -> None:
+def test_host_that_was_removed_while_offline_learns_of_it(hosts: Hosts, prepared: dict[int, RaftNode]) -> None:
     """An observer keeps this cheap: it can be removed while it is down, without a third host."""
     member, leaver = prepared[1], prepared[2]
     before = ruleset(hosts, 2)
@@ -146,14 +148,15 @@ def test_destroy_cleans_up_a_host_that_was_removed_while_offline(hosts: Hosts, p
     token = member.output_of("invite", leaver.name, "--observer", "--address", hosts.address(2))
     leaver.output_of("join", member.address, "--node", leaver.name, "--listen", leaver.address, stdin=token)
     assert "raftcluster destroy --this-host" in member.output_of("members", "remove", leaver.name)
-    eventually(lambda: hosts.address(2) not in hosts.run(1, "nft", "list", "ruleset").stdout, what="it is shut out")
+    for_days = re.compile(rf"{hosts.address(2)} timeout (30d|29d)")
+    eventually(lambda: for_days.search(hosts.run(1, "nft", "list", "ruleset").stdout), what="it is no longer a member")
 
     leaver.launch()
-    eventually((leaver.directory / "control.sock").exists, READY_SECONDS, "it runs, unaware of its removal")
+    eventually(lambda: not leaver.running, READY_SECONDS, "it learns of its removal, and stops")
+    leaver.forget()
+    assert (leaver.directory / "REMOVED").exists()
     assert "raftcluster_" in tables(hosts, 2)
     assert leaver.json_of("destroy", "--this-host", "--confirm", "e2e")["changed"]
-    eventually(lambda: not leaver.running, what="its process ends")
-    leaver.forget()
     assert not leaver.directory.exists()
     assert ruleset(hosts, 2) == before
     member.output_of("config", "set", "still", "working")
@@ -169,7 +172,7 @@ def test_dismantled_hosts_go_on_alone_including_one_that_was_down(hosts: Hosts, 
     settle(node.directory for node in nodes.values())
     nodes[3].kill()
     done = nodes[2].command("destroy", "--confirm", "e2e", "--every-node", "--keep-data", "--json", timeout=120)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == Incomplete.exit_code, done.stderr
     assert json.loads(done.stdout)["missing"] == ["mx3"]
     nodes[3].launch()
     for node in nodes.values():

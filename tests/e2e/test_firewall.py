@@ -11,7 +11,8 @@ import pytest
 
 from raftcluster import Unavailable
 from raftcluster.hosts.firewall.foreign_rules import obstacles
-from raftcluster.hosts.firewall.table import lasting_rules
+from raftcluster.hosts.firewall.table import KernelTable, lasting_rules
+from raftcluster.node.firewall_rules import RUNNING_REMOVED_SECONDS
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import PORT, RaftNode, settle
 from tests.support.helpers import eventually
@@ -48,6 +49,12 @@ def ruleset(hosts: Hosts, number: int) -> list[Any]:
     listed = hosts.run(number, "nft", "-j", "list", "ruleset")
     assert listed.returncode == 0, listed.stderr
     return list(json.loads(listed.stdout)["nftables"])
+
+
+def kernel_table(hosts: Hosts, number: int, name: str) -> KernelTable:
+    found = KernelTable.read(ruleset(hosts, number), name)
+    assert found is not None
+    return found
 
 
 def connects(hosts: Hosts, origin: int, target: int) -> bool:
@@ -107,9 +114,11 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     eventually(lambda: not connects(four, UNINVITED, 2))
     eventually(lambda: connects(four, 1, 2))
 
-    # A removed member is a stranger.
+    # A member that runs at its removal is a stranger within seconds.
     first.output_of("members", "remove", "mx2")
-    eventually(lambda: not connects(four, 2, 1))
+    seconds = eventually(lambda: kernel_table(four, 1, table).invited.get(four.address(2)))
+    assert seconds <= RUNNING_REMOVED_SECONDS
+    assert kernel_table(four, 1, table).members == set()
     ours = lasting_rules(ruleset(four, 1), table)
     assert ours == before, "foreign tables are as they were, counts aside"
     assert obstacles(ruleset(four, 1), PORT, table) == []
@@ -119,6 +128,20 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     assert second.output_of("events").count("firewall-created") == 2
     for node in (first, second):
         node.stop()
+
+
+def test_own_former_table_does_not_block_a_host_that_joins_with_its_data(four: Hosts, tmp_path: Path) -> None:
+    member, joiner = (RaftNode(four, number, tmp_path) for number in (1, 2))
+    for node in (member, joiner):
+        node.init()
+        node.serve()
+    joiner.stop()
+    token = member.output_of("invite", joiner.name, "--address", four.address(2))
+    place = ("--node", joiner.name, "--listen", joiner.address)
+    joined = joiner.command("join", member.address, *place, "--keep-data", stdin=token)
+    member.stop()
+    assert joined.returncode == 0, joined.stderr
+    assert "does not answer" not in joined.stderr
 
 
 def test_firewall_of_an_existing_node_can_be_disabled_and_enabled(four: Hosts, tmp_path: Path) -> None:

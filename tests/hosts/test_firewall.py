@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -359,6 +360,28 @@ def test_stale_firewall_table_is_removed_once_no_other_node_uses_the_port(fixtur
         fixture.reconciler.step()
     assert fixture.reconciler.alarms() == {}
     assert [each["table"]["name"] for each in fixture.kernel.objects if "table" in each] == [elsewhere, NAME]
+
+
+def test_removed_member_is_admitted_at_its_last_addresses_for_a_limited_time(
+    fixture: ReconcilerFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = [1_000_000]
+    monkeypatch.setattr("raftcluster.hosts.firewall.reconciler.time", SimpleNamespace(time=lambda: now[0]))
+    fixture.names["mx2"] = ["192.0.2.2"]
+    fixture.wanted = WantedRules({"n2": "mx2", "aborted": "192.0.2.4"}, {"n2": "198.51.100.7"})
+    fixture.reconciler.step()
+    fixture.names["mx2"] = ["203.0.113.1"]
+    fixture.wanted = WantedRules({}, removed={"n2": 600, "removed-long-ago": 600})
+    fixture.reconciler.step()
+    assert found(fixture.kernel).members == set()
+    assert found(fixture.kernel).invited == {"192.0.2.2": 600, "198.51.100.7": 600}
+
+    now[0] += 500
+    fixture.again().step()
+    assert found(fixture.kernel).invited == {"192.0.2.2": 100, "198.51.100.7": 100}, "a restart does not extend it"
+    now[0] += 100
+    fixture.reconciler.step()
+    assert found(fixture.kernel).invited == {}
 
 
 def test_firewall_table_is_updated_when_membership_changes(fixture: ReconcilerFixture) -> None:

@@ -19,7 +19,7 @@ from raftcluster.errors import RaftclusterError, Refusal, Rejected
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage.directory import archive
-from tests.support.clusters import SECONDS, Cluster
+from tests.support.clusters import SECONDS, Cluster, destroy_without
 from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually, free_ports
 
@@ -117,7 +117,7 @@ def test_node_that_was_offline_during_destroy_wipes_itself_on_restart(three: Clu
     plan = three.nodes[0].teardown.plan()
     assert [row["reached"] for row in plan] == [True, True, False]
     assert "returns" in plan[2]["steps"][0]
-    event_id = three.nodes[0].destroy("test", every_node=True)
+    event_id = destroy_without(three.nodes[0], "mx2")
     wait_until_wiped(three, 0, 1)
     assert away.exists()
     # A new cluster on the same host, at the same port, in the same directory: its listener has the tombstone.
@@ -143,7 +143,7 @@ def test_node_that_was_offline_during_destroy_wipes_itself_on_restart(three: Clu
 def test_returning_node_wipes_itself_even_if_its_peer_now_runs_another_app(three: Cluster) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
-    event_id = three.nodes[0].destroy("test", every_node=True)
+    event_id = destroy_without(three.nodes[0], "mx2")
     wait_until_wiped(three, 0, 1)
     elsewhere = three.path(0).with_name("gateway")
     raftcluster.init(
@@ -164,7 +164,7 @@ def test_node_that_missed_destroy_wipes_itself_only_on_a_valid_signed_notice(thr
     """The node's own tombstone is truncated, one peer's has too few signatures, and the other peer's is valid."""
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
-    event_id = three.nodes[0].destroy("test", every_node=True)
+    event_id = destroy_without(three.nodes[0], "mx2")
     wait_until_wiped(three, 0, 1)
     proof = tombstone(three, 0, cluster_id)
     good = Tombstone.unpack(proof)
@@ -192,7 +192,7 @@ def test_node_left_over_from_a_destroyed_cluster_raises_an_alarm(
     monkeypatch.setattr(decisions, "ISOLATED_ALARM_DELAY", 0.5)
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
-    event_id = three.nodes[0].destroy("test", every_node=True)
+    event_id = destroy_without(three.nodes[0], "mx2")
     wait_until_wiped(three, 0, 1)
     where = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(three.path(0), cluster="new", node="mx0", listen=where)
@@ -208,7 +208,7 @@ def test_node_left_over_from_a_destroyed_cluster_raises_an_alarm(
 def test_node_is_not_wiped_by_a_forged_destroy_record(three: Cluster, running: bool) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
-    event_id = three.nodes[0].destroy("test", every_node=True)
+    event_id = destroy_without(three.nodes[0], "mx2")
     wait_until_wiped(three, 0, 1)
     proof = tombstone(three, 0, cluster_id)
     forged = Tombstone.unpack(proof)

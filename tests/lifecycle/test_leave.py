@@ -31,7 +31,7 @@ from raftcluster.server.supervisor import Supervisor
 from raftcluster.storage.directory import LEAVE, archive, knows_removal
 from tests.lifecycle.crash_points import LEAVING
 from tests.mail.quarantine.roster_hosts import Hosts
-from tests.support.clusters import SECONDS, Cluster, join_with_retries
+from tests.support.clusters import SECONDS, Cluster, destroy_without, join_with_retries
 from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
 
@@ -136,7 +136,7 @@ def test_mail_of_a_host_that_is_down_goes_to_one_member_and_stays_on_that_host(t
     (three.path(0) / "quarantine" / damaged).write_bytes(b"damaged")
     (three.path(1) / "quarantine" / deleted).unlink()
     three.stop(2)
-    event_id = three[0].destroy("test", every_node=True, keep_data=True)
+    event_id = destroy_without(three[0], "mx2", keep_data=True)
     with ExitStack() as stack, SmtpServer() as postfix:
         alone = [reopen(stack, three, number, release=("127.0.0.1", postfix.port)) for number in (0, 1)]
         assert sorted([*held(alone[0]), *held(alone[1])]) == sorted(ids)
@@ -154,7 +154,7 @@ def test_tombstone_of_a_dismantled_cluster_deletes_nothing(three):
     ident = hold(three[2])
     former_id = three[2].cluster_id
     three.stop(2)
-    three[0].destroy("test", every_node=True, keep_data=True)
+    destroy_without(three[0], "mx2", keep_data=True)
     kept = Archive(archive(three.path(0)))
     eventually(lambda: kept.find(former_id), what="the tombstone is signed")
     raftcluster.bury(three.path(2), kept.find(former_id))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 import signal
@@ -18,13 +19,19 @@ from raftcluster.internal import failpoints
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.storage.directory import knows_removal
 from tests.lifecycle.crash_points import EMPTIED
-from tests.support.clusters import SECONDS, Cluster, join_with_retries
+from tests.support.clusters import SECONDS, Cluster, destroy_without, join_with_retries
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 LMTP = ("127.0.0.1", 0)
+
+
+def hold(node, subject):
+    envelope = Envelope("a@example.net")
+    envelope.rcpt("b@example.org")
+    return node.quarantine.hold(envelope, b"Subject: %s\r\n\r\ntext\r\n" % subject)
 
 
 def accepts_changes(node):
@@ -74,7 +81,7 @@ def test_cluster_ends_beside_a_stopped_partner_which_accepts_the_tombstone(stopp
     node = stopped_partner[0]
     tombstone = stopped_partner.path(0).with_name(f"{stopped_partner.path(0).name}-destroyed")
     tombstone /= f"{node.cluster_id}.tombstone"
-    event_id = node.destroy("test", every_node=True, keep_data=keep_data)
+    event_id = destroy_without(node, "mx1", keep_data=keep_data)
     eventually(lambda: node.closed, SECONDS, "the node ends")
     assert raftcluster.bury(stopped_partner.path(1), tombstone.read_bytes()) == event_id
     if not keep_data:
@@ -123,9 +130,7 @@ def joiners(tmp_path_factory, real_nodes):
     raftcluster.init(folder / "mx1", cluster="own", **with_data)
     with Node.open(folder / "mx1", quarantine=LMTP) as node:
         node.config.set("shop/color", "own")
-        envelope = Envelope("a@example.net")
-        envelope.rcpt("b@example.org")
-        message_id = node.quarantine.hold(envelope, b"Subject: Hi\r\n\r\ntext\r\n")
+        message_id = hold(node, b"Hi")
     for how in ({**with_data, "keep_data": True}, empty):
         with Cluster(folder / f"joined-by-{how['node']}", 1) as cluster:
             token = str(cluster[0].members.invite(how["node"]))
@@ -205,3 +210,33 @@ def test_joiner_without_any_data_becomes_an_empty_cluster(joiners, tmp_path, has
     with Node.open(path) as node:
         assert node.config.get("shop/color") == "red"
         assert all(each.enabled for each in node.members.features())
+
+
+def test_removal_says_that_a_host_that_is_down_has_the_only_copy_of_held_mail(tmp_path):
+    with Cluster(tmp_path, 1, observers=1, quarantine=LMTP) as cluster:
+        only_there, copied = (hold(cluster[1], subject) for subject in (b"one", b"two"))
+        eventually(lambda: {only_there, copied} <= set(os.listdir(cluster.path(0) / "quarantine")))
+        cluster.stop(1)
+        cluster.stop(0)
+        (cluster.path(0) / "quarantine" / only_there).unlink()
+        with raftcluster.Service(cluster.path(0), quarantine=LMTP, ready_seconds=SECONDS):
+            removed = run(cluster.path(0), "members", "remove", "mx1")
+    assert removed.returncode == 0
+    assert "mx1 may have the only copy of held messages (1)" in removed.stderr
+
+
+def test_planned_removal_logs_no_failure(tmp_path, caplog):
+    with Cluster(tmp_path, 2, quarantine=LMTP) as cluster:
+        cluster.stop(1)
+        with raftcluster.Service(cluster.path(1), quarantine=LMTP, ready_seconds=SECONDS) as service:
+            node = service.node
+            eventually(lambda: accepts_changes(cluster[0]))
+            cluster[0].members.remove("mx1")
+            eventually(lambda: node.failure)
+            # Do at once what the node's threads do within seconds.
+            assert "extension" not in node._extensions.alarms()
+            node._auditor._step()
+    events = [each["event"] for each in raftcluster.read_events(cluster.path(1))]
+    assert "node-removed" in events
+    assert "node-failed" not in events
+    assert [each.getMessage() for each in caplog.records if each.levelno >= logging.ERROR] == []

@@ -215,7 +215,7 @@ def test_removed_host_first_suggests_clearing_it(size: int) -> None:
     standings = {f"mx{number}": MemberStanding.SILENT for number in range(1, size + 1)}
     situation = Situation("mx3", standings, standings, standings).supposing("mx3", MemberStanding.REMOVED)
     first, *others = advice_for(situation)["alternatives"]
-    assert command_lines(first) == ["mx3# raftcluster destroy --this-host --dry-run"]
+    assert command_lines(first) == ["mx3# raftcluster destroy --this-host --keep-data"]
     assert [each["commands"][-1]["action"] for each in others] == ["start", "look", "look", "repair", "restore"]
 
 

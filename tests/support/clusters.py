@@ -7,10 +7,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import raftcluster
 from raftcluster import Migration, Node, testing
 from raftcluster.consensus.ports import Timing
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, TryAgain, Unavailable
+from raftcluster.errors import Incomplete, OutcomeUnknown, RaftclusterError, TryAgain, Unavailable
 from raftcluster.machine import StateMachine
 from raftcluster.node.surroundings import Surroundings
 from tests.support.helpers import eventually, free_ports
@@ -34,6 +36,15 @@ def join_with_retries(path: Path, **how: Any) -> None:
         return True
 
     eventually(attempt, SECONDS, f"{path.name} is let in")
+
+
+def destroy_without(node: Node, absent: str, **options: Any) -> str:
+    """Destroy the cluster while the member `absent` is down, which the call must report. Return the event's id."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("raftcluster.lifecycle.destruction.REACH_SECONDS", 0.2)
+        with pytest.raises(Incomplete, match=f"data and keys: .*{absent}") as caught:
+            node.destroy("test", every_node=True, **options)
+    return caught.value.subject
 
 
 class Cluster(testing.Cluster):

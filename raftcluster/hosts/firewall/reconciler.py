@@ -11,6 +11,9 @@ example behind a router, from the addresses of its invitation and its links. All
 failure does not lock members out. A member that connects from an address that the table does not admit is blocked, and
 raises the `alone` alarm after 15 seconds of isolation. If that member advertises a new address, the next step in its
 status is the command that admits it, `raftcluster members move`.
+
+A removed member stays admitted for a limited time, so that it can ask and learn of its removal. Only the addresses that
+were remembered for it count. Its name is not looked up again, because it may lead to someone else's host by then.
 """
 
 from __future__ import annotations
@@ -77,6 +80,8 @@ class WantedRules:
 
     A member is omitted once the cluster no longer stores its invitation.
     """
+    removed: Mapping[str, int] = field(default_factory=dict)
+    """Seconds for which each removed member stays admitted, by node id. They count from the step that first sees it."""
 
 
 class FirewallReconciler(Background):
@@ -154,8 +159,12 @@ class FirewallReconciler(Background):
             # A node that has just joined cannot learn anything newer until a member connects to it.
             wanted = self._prepared
         with self._lock:
+            # This step also forgets a member that it moves to `removed`, so `update` reports that change.
+            self._known.keep_removed(wanted.removed, int(time.time()))
             if self._known.update(wanted.members, wanted.links, self._resolve, wanted.joined_from):
-                self._directory.write(FILE, json.dumps(asdict(self._known)).encode())
+                # Empty fields are left out, because release 2.0 discards a file that has the field `removed`.
+                stored = {name: each for name, each in asdict(self._known).items() if each}
+                self._directory.write(FILE, json.dumps(stored).encode())
             table = self._wanted_table(wanted)
             if self._closed.is_set():  # the table may have been removed for good during the name lookups
                 return
@@ -241,8 +250,11 @@ class FirewallReconciler(Background):
         hosts = wanted.former | wanted.moved | wanted.listed
         others = {each for host in hosts for each in addresses_of(host, self._resolve)}
         members = self._known.addresses() | others
+        # The kernel ends these admissions, even if the node is stopped.
         invited: dict[str, int] = {}
-        for host, seconds in wanted.invited.items():
+        now = int(time.time())
+        removed = [(address, end - now) for address, end in self._known.removed.items() if end > now]
+        for host, seconds in [*wanted.invited.items(), *removed]:
             for address in addresses_of(host, self._resolve):
                 if address not in members:
                     invited[address] = max(seconds, invited.get(address, 0))
@@ -273,9 +285,20 @@ class MemberAddresses:
 
     named: dict[str, list[str]] = field(default_factory=dict)
     seen: dict[str, list[str]] = field(default_factory=dict)
+    removed: dict[str, int] = field(default_factory=dict)
+    """For each address of a removed member, the end of its admission in seconds since the epoch."""
 
     def addresses(self) -> frozenset[str]:
+        """Return the addresses of the current members."""
         return frozenset(each for addresses in (*self.named.values(), *self.seen.values()) for each in addresses)
+
+    def keep_removed(self, seconds_by_node: Mapping[str, int], now: int) -> None:
+        """Begin the limited admission of removed members. Call this before `update` forgets their addresses."""
+        current = self.addresses()  # A host that has joined again is a member, and its next removal counts anew.
+        self.removed = {address: end for address, end in self.removed.items() if end > now and address not in current}
+        for node, seconds in seconds_by_node.items():
+            for address in (*self.named.get(node, ()), *self.seen.get(node, ())):
+                self.removed[address] = now + seconds
 
     def update(
         self,

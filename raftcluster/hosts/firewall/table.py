@@ -2,7 +2,7 @@
 
     table inet raftcluster_<id>
         sets      members4 members6                 addresses of members
-                  invited4 invited6 (with timeouts) addresses of invited hosts
+                  invited4 invited6 (with timeouts) addresses of invited hosts, and of members that were just removed
         counters  admitted dropped
         chain     input: drops packets to the cluster's port unless they come from these addresses or from this host
 
@@ -41,7 +41,7 @@ class NodeTable:
     members: frozenset[str] = frozenset()
     """The members' addresses, normalized by `nft_address`."""
     invited: Mapping[str, int] = field(default_factory=dict)
-    """Seconds until the invitation expires, by invited address."""
+    """Seconds until its admission ends, for each address that is admitted only for a while."""
 
     @property
     def sources(self) -> frozenset[str]:

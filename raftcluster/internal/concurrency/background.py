@@ -8,13 +8,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Final
 
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.flags import Flag
 
 UNTIL_WOKEN: Final = math.inf
 """The pause that a step returns if there is nothing to do until the next `wake`."""
+REMOVED_SECONDS: Final = 1.0
+"""The pause after a step has found that its node was removed from the cluster."""
 
 log = get_queued_logger("raftcluster.background")
 
@@ -110,6 +112,9 @@ class Background(ABC):
                 if isinstance(error, RaftclusterError) and self._postpone_seconds is not None:
                     log.debug("the thread %s will retry later: %s", self._supervised.name, error)
                     pause = self._postpone_seconds
+                elif isinstance(error, Removed):  # The node has stopped as planned, and is about to be closed.
+                    self._closed.wait(REMOVED_SECONDS)
+                    pause = 0.0
                 else:
                     self._closed.wait(self._supervised.note_defect(error))
                     pause = 0.0

@@ -128,6 +128,18 @@ def this_host_command(directory: str | os.PathLike[str]) -> str:
     return local_command(directory, "destroy", "--this-host")
 
 
+def clearing_advice(command: str) -> str:
+    """Return the advice for a host that is out of its cluster. `command` is the one that would delete its node.
+
+    The form that loses nothing comes first.
+    """
+    return f"run {command} --keep-data to go on alone, or the same without --keep-data to delete the data"
+
+
+CLEARING_ADVICE: Final = clearing_advice("raftcluster destroy --this-host")
+"""The `clearing_advice` for a host whose data directory is not known, such as another one."""
+
+
 def reuse_command(directory: str | os.PathLike[str]) -> str:
     """Return the shell command that deletes the node in `directory`, and keeps the program for a new node."""
     return f"{this_host_command(directory)} --keep-software"

@@ -44,7 +44,7 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_owner, as_reader
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.internal.system.launcher import clearing_advice, this_host_command
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.examination import Part, examine
@@ -404,7 +404,7 @@ def _decide(
     check_finished(directory.path)
     # A destruction without enough signatures has deleted nothing, and may never finish.
     if view.destruction is not None and is_endorsed(view.chain_voters(), view.destruction.signatures):
-        remedy = f"start the node to let it finish, or run {this_host_command(directory.path)}"
+        remedy = f"start the node to let it finish, or {clearing_advice(this_host_command(directory.path))}"
         raise rejected("destroyed", f"cluster {facts.name} is being destroyed", subject=facts.name, remedy=remedy)
     if me not in view.live():
         raise rejected(

@@ -25,7 +25,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.internal.system.launcher import clearing_advice, this_host_command
 from raftcluster.membership.changes.removal import is_renewal_urgent
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.reconciliation import actions
@@ -657,8 +657,7 @@ def removed_error(directory: DataDirectory, node: dict[str, Any]) -> Removed:
     return Removed(
         f"{node['name']} was removed from cluster {node['cluster']}",
         subject=str(node["name"]),
-        remedy=f"to delete this node, run {this_host_command(directory.path)}; "
-        "to go on alone with its data, add --keep-data; "
+        remedy=f"{clearing_advice(this_host_command(directory.path))}; "
         f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
     )
 

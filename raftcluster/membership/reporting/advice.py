@@ -303,10 +303,10 @@ def _stop_decommissioned(situation: Situation, name: str, code: str, cause: str)
 
 
 def _retire(situation: Situation, *conditions: Condition) -> Alternative:
-    """Return the alternative that clears this host after its removal. It starts with a dry run, which loses nothing."""
+    """Return the alternative in which this host goes on alone after its removal, or is cleared."""
     me = situation.me
-    text = "shows what is lost; then run it without --dry-run"
-    destroy = situation.launcher.run(me, "destroy", "--this-host", "--dry-run", text=text)
+    text = "goes on alone; without --keep-data, it deletes the data"
+    destroy = situation.launcher.run_offline(me, "destroy", "--this-host", "--keep-data", text=text)
     return Alternative([destroy], [*conditions, Condition("retired", me)])
 
 
@@ -357,8 +357,8 @@ def _start(situation: Situation, name: str) -> Step:
         conditions = [Condition("unlisted", name, me), Condition("complete", name)]
         alternatives.append(Alternative(_rejoin_with_token(situation, me, name), conditions, _only_on(situation, me)))
 
-    # Nothing tells a host that it was removed while it was down, if the members' firewalls keep it out. However, the
-    # first host to start after a stop of all nodes sees the same, and that is more common.
+    # Nothing tells a host that it was removed long ago, because the members' firewalls keep it out. However, the first
+    # host to start after a stop of all nodes sees the same, and that is more common.
     if is_cut_off and not situation.has_caught_up and situation.can_change_members(MemberStanding.SILENT):
         detail += f", or {'it' if len(silent) > 1 else me} was removed while it was down"
         alternatives.insert(1, _retire(situation, Condition("unlisted", name, me)))

@@ -20,6 +20,7 @@ from typing import Final
 
 from raftcluster.codec import Value, pack
 from raftcluster.internal.machines.feature_gate import DISMANTLED
+from raftcluster.internal.system.launcher import CLEARING_ADVICE
 from raftcluster.membership.reconciliation.actions import (
     Action,
     Alarm,
@@ -44,7 +45,7 @@ If it has archived the tombstone, it wipes itself. If a majority has not signed 
 """
 UNSIGNED_REMEDY: Final = (
     "start the members that are down; if they are gone for good, stop the node on each remaining host, "
-    "and run raftcluster destroy --this-host there"
+    f"and {CLEARING_ADVICE}"
 )
 """The remedy for a destruction that is stuck because too few members are up to sign the tombstone."""
 ALLOWED_VERBS: Final = ("destroy", "signed", "recorded")

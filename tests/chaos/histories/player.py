@@ -302,8 +302,10 @@ class Player:
         site = self._site
         before = committed_view(goal.host)
         outcomes = self._attempt(step, [goal], goal.host)
-        is_done = any(done.code == 0 for _, done in outcomes)
+        is_done = any(Claim.of(done) is Claim.DONE for _, done in outcomes)
         if step.manner == "down":
+            if any(done.code == 0 for _, done in outcomes):
+                raise Violation(Rule.TRUE_ERROR, f"`{goal.line}` reports success, but {step.other} is down")
             site.type(site.host(step.other), START)
         if not is_done and step.manner != "lost-during":
             for _, done in outcomes:

@@ -8,7 +8,7 @@ import signal
 import subprocess
 from enum import Enum
 
-from raftcluster.errors import InProgress, OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.errors import Incomplete, InProgress, OutcomeUnknown, RaftclusterError, Unavailable
 from tests.chaos.stories.hosts import COMMAND_SECONDS, Host, Outcome, outcome_of
 from tests.chaos.stories.operator import PATIENCE_SECONDS
 from tests.chaos.stories.rules import Rule, Violation
@@ -33,6 +33,8 @@ class Claim(Enum):
     def of(cls, done: Outcome) -> Claim:
         if done.code < 0 or done.code in (RaftclusterError.exit_code, OutcomeUnknown.exit_code, 128 + signal.SIGINT):
             return cls.UNKNOWN
+        if done.code == Incomplete.exit_code and "these hosts were not reached" in done.errors:
+            return cls.DONE  # The cluster is destroyed, and the operator knows which hosts are left to clear.
         others = {0: cls.DONE, Unavailable.exit_code: cls.TRY_AGAIN, InProgress.exit_code: cls.IN_PROGRESS}
         return others.get(done.code, cls.REFUSED)
 
@@ -84,7 +86,7 @@ class Terminal:
         """Run a valid command until it succeeds, as long as its errors allow a retry."""
         for _ in poll_for(PATIENCE_SECONDS):
             done = self.run(host, line, answer)
-            if done.code == 0:
+            if Claim.of(done) is Claim.DONE:
                 return done
             if Claim.of(done) is Claim.REFUSED:
                 break
