@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
@@ -21,10 +21,12 @@ class Merging(ABC):
     """True if members of release 1.0 cannot apply the commands of `merge`."""
 
     @abstractmethod
-    def batches_to_merge(self, tables_of: Callable[[str], ReadTables], time: int) -> Iterator[Value]:
+    def batches_to_merge(self, tables_of: Callable[[str], ReadTables], time: int, local: Any) -> Iterator[Value]:
         """Yield the data in the tables of a stopped node, whose cluster time is `time`. The extension is not open.
 
         The batches are stored until they are merged, so a later release must still understand them.
+        `local` is the node's `LocalStore`, which stays with the host. Rows there that only these tables invalidate must
+        be deleted now.
         """
 
     @abstractmethod

@@ -364,6 +364,7 @@ class ClusterDestruction:
         return {
             "event_id": decided.event_id,
             "signed": [names.get(each, each) for each in signed],
+            "revision": view.revision,
             "needed": signatures_awaited(view, self._quorum().voters),
             "recorded": [names.get(each, each) for each in decided.recorded],
             "missing": sorted(each.name for each in live.values() if each.node_id not in decided.recorded),

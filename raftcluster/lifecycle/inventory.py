@@ -10,18 +10,13 @@ import hashlib
 import secrets
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from pathlib import Path
 from typing import Final
 
-from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient
-from raftcluster.calls.node_connection import NodeConnection
-from raftcluster.calls.socket_path import socket_at
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.config import machine as config
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.all_rows import ALL_ROWS
 from raftcluster.internal.merging import Merging, all_rows
-from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.membership.joining.comparison import Inventory
@@ -29,8 +24,6 @@ from raftcluster.membership.state.tables import ClusterTables
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.row_format import HEAD, ROWS, VALUE_IN_ROW
 
-CALL: Final = "inventory"
-"""The call of the control socket that returns the inventory of a running node."""
 COMPARED_ROWS: Final = 10_000
 """Maximum number of rows that are read of one object. A larger object counts as different."""
 _DIGEST_BYTES: Final = 16
@@ -50,14 +43,6 @@ def read_running(host: Host, machines: MachineSet, extensions: Iterable[object])
     """Return the inventory of the running node `host`, without holding up its tick thread for more than a page."""
     time = host.query("cluster", lambda tables, now: now)
     return read_inventory(lambda machine: _RunningTables(host, machine), time, machines, extensions)
-
-
-def ask_running(path: Path) -> Inventory:
-    """Return the inventory of the node that serves the control socket in `path`. Raises `NotRunning` if none does."""
-    socket = path / "control.sock"
-    refuse_foreign_links(path, [socket])
-    inventory: Inventory = _SingleCalls(socket_at(str(path), socket.name), ANSWER_SECONDS).call(CALL)
-    return inventory
 
 
 def _items(
@@ -105,16 +90,3 @@ class _RunningTables:
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = ALL_ROWS
     ) -> list[tuple[bytes, bytes]]:
         return self._host.query(self._machine, lambda tables, now: tables.scan(table, start, stop, limit))
-
-
-class _SingleCalls(NodeClient):
-    """Makes each call on a connection of its own."""
-
-    def connection(self) -> NodeConnection:
-        return NodeConnection(self.path, reconnects=False)
-
-    def release(self, connection: NodeConnection) -> None:
-        connection.drop()
-
-    def patience(self, seconds: float | None = None) -> float:
-        return ANSWER_SECONDS if seconds is None else seconds

@@ -17,13 +17,14 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 from raftcluster.errors import BackupIncomplete, NotRunning, RaftclusterError, Rejected, StorageRefusal
 from raftcluster.extension import Extension, RecordedFiles
 from raftcluster.internal.merging import Merging
+from raftcluster.internal.private import internals
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.internal.system.launcher import reuse_command, this_host_command
@@ -31,19 +32,21 @@ from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
-from raftcluster.lifecycle.inventory import ask_running, read_inventory
+from raftcluster.lifecycle.inventory import read_inventory
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.running_node import ask_running
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.comparison import Comparison, Inventory
 from raftcluster.membership.joining.join import Abilities, Joined
 from raftcluster.membership.joining.join_protocol import Bundle
-from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, REPLACED_SUFFIX, has_mail
+from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, REPLACED_SUFFIX, SUCCEEDS, has_mail
 from raftcluster.membership.state.records import product_name, rejected
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import MERGE, TEARDOWN_MARKER, DataDirectory, knows_removal, read_object, refusals
+from raftcluster.storage.local import LocalStore
 from raftcluster.storage.unmerged import write_parts
 from raftcluster.transport.handshake import NAME_THE_APP
 
@@ -99,7 +102,7 @@ def read_own_inventory(path: Path, program: Program, product: str) -> Inventory:
     with as_owner():
         _standalone_node(DataDirectory.look(path), product)
     with suppress(NotRunning):
-        return ask_running(path)
+        return dict(ask_running(path, "inventory"))
     with as_owner(), DataDirectory.open(path) as directory:
         old = directory.read_node()
         chosen = choose_extensions(program.load_mail, has_mail(old), program.extensions)
@@ -286,20 +289,23 @@ def _save(
             save_and_verify(saved / exchange.BACKUP, pieces_with_files(header, snapshot, kinds, saved))
         except BackupIncomplete as error:
             program.progress(f"warning: {error.message}")
-        merged = [
-            each
-            for each in chosen
-            if isinstance(each, Merging)
-            and write_parts(saved / MERGE, each.name, each.batches_to_merge(state.applier.tables, state.applier.stamp))
-        ]
-        return merged, read_inventory(state.applier.tables, state.applier.stamp, machines, chosen)
+        tables_of, now = state.applier.tables, state.applier.stamp
+        local = LocalStore(directory.local)
+        with closing(internals(local)):
+            merged: list[Merging] = [
+                each
+                for each in chosen
+                if isinstance(each, Merging)
+                and write_parts(saved / MERGE, each.name, each.batches_to_merge(tables_of, now, local))
+            ]
+        return merged, read_inventory(tables_of, now, machines, chosen)
 
 
 def _decide(directory: DataDirectory, old: Mapping[str, Any], replaced: Mapping[str, Sequence[str]]) -> None:
     stage = exchange.staging_folder(directory, old)
     new = DataDirectory.look(stage / "new")
     if exists(stage / exchange.SAVED / exchange.BACKUP):
-        new.update_node(**{FORMER_BACKUP: exchange.backup_name(old)})
+        new.update_node(**{FORMER_BACKUP: exchange.backup_name(old), SUCCEEDS: old["cluster_id"]})
         directory.write(exchange.backup_name(old) + REPLACED_SUFFIX, json.dumps(replaced).encode())
     # Clean up what an interrupted join leaves behind.
     Keystore(new, "", "").forget([UNNUMBERED])

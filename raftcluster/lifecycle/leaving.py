@@ -35,6 +35,7 @@ from raftcluster.lifecycle.backup.offline import RECOVER, RESTORE, check_finishe
 from raftcluster.lifecycle.last_failure import forget_failure
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.running_node import ask_running
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.node_record import FORMER_BACKUP, LEFT, has_mail
 from raftcluster.membership.teardown import cleanup
@@ -167,15 +168,22 @@ def wait_until_left(path: Path, event_id: str) -> None:
     """Wait until the node in `path` has left with the event `event_id`, or has stopped with its marker in place.
 
     Raises:
-        InProgress: The node stopped before it wrote the marker, or did not finish in time.
+        InProgress: The node stopped before it wrote the marker, or the members have stopped making progress.
     """
     began = seen = time.monotonic()
+    revision = None
     remedy = "run this command again"
     while time.monotonic() - began < teardown_watch.TEARDOWN_SECONDS:
         if read_node(path).get(LEFT, {}).get("event_id") == event_id and not cleanup.is_leaving(path):
             return
         if lock_holder(path):
             seen = time.monotonic()
+            # Dividing and converting the data take as long as its size demands.
+            earlier = revision
+            with suppress(RaftclusterError):
+                revision = ask_running(path, "teardown.progress").get("revision")
+            if revision != earlier or cleanup.is_leaving(path):
+                began = seen
         elif time.monotonic() - seen > teardown_watch.ABSENT_SECONDS:
             if cleanup.is_leaving(path):
                 return

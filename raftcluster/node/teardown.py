@@ -27,5 +27,6 @@ class Teardown:
         Before the decision, the only key is "event_id", and its value is None. "signed", "recorded" and "missing" list
         member names, and "needed" is the number of signatures that the tombstone needs. "tombstone" is the path that
         the tombstone will have. "notes" describe what stays on this host, and what its operator has to do.
+        "revision" grows as long as a member makes progress.
         """
         return self._destruction.progress()

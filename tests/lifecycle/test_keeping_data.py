@@ -156,7 +156,11 @@ def test_commands_join_by_files_with_the_mail_that_arrived_after_the_request(clu
 
 
 def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smtp, monkeypatch):
-    fates = list(itertools.product(("held", "released", "discarded", "released, then discarded in bulk"), repeat=2))
+    fates = list(
+        itertools.product(
+            ("held", "released", "discarded", "discarded in bulk", "released, then discarded in bulk"), repeat=2
+        )
+    )
     monkeypatch.setattr("raftcluster.mail.quarantine.machine.SINGLE_ACTS", 0)
     with start(standalone(tmp_path, "former")) as node:
         held = {hold(node, each): each for each in map(message, map(str, fates))}
@@ -179,11 +183,49 @@ def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smt
                 if ours == "held" and not theirs.startswith("released"):
                     assert_released_once(cluster, smtp, {ident: held[ident]})
                     continue
-                is_gone = ours == "discarded" or ("discarded" in ours and "discarded" in theirs)
+                is_gone = "discarded" in ours
                 with pytest.raises(UnknownMessage if is_gone else AlreadyDelivered):
                     cluster.quarantine.release(ident, 1)
                 if "discarded" not in theirs:
                     assert file_of(node, ident).exists() != is_gone
+
+
+def test_cluster_remembers_a_limited_number_of_deleted_messages(cluster, monkeypatch):
+    monkeypatch.setattr("raftcluster.mail.quarantine.machine.DELETIONS_MAX", 2)
+    ids = sorted(hold(cluster, message(str(number))) for number in range(3))
+    (batch,) = cluster.query("quarantine", lambda tables, now: list(merging.record_batches(tables, now)))
+    for ident in ids:
+        cluster.quarantine.discard(ident)
+    left_out, _ = propose(cluster, ["merge", batch, "mx2"])
+    assert [each.hex() for each in left_out] == ids[1:]
+    assert cluster.verify().verdict == "sound"
+
+
+@pytest.mark.parametrize(("replicate", "selection"), [(True, TRIPLET), (False, {"sender": "a@example.net"})])
+def test_what_the_host_has_forgotten_stays_forgotten(cluster, host, start, replicate, selection):
+    kept = TRIPLET | {"client": "198.51.100.1", "sender": "kept@example.com"}
+    related = TRIPLET | {"recipient": "other@example.org"}
+    cluster.greylist.configure({"replicate": replicate})
+    with start(host) as node:
+        node.greylist.configure({"delay": 1, "replicate": replicate})
+        eventually(lambda: {node.greylist.check(**each).action for each in (TRIPLET, kept, related)} == {"pass"})
+        node.greylist.records.forget(**selection)
+    join(cluster, host)
+    with start(host) as node:
+        eventually(lambda: not is_merging(host))
+        assert [node.greylist.check(**each).action for each in (TRIPLET, kept)] == ["defer", "pass"]
+
+
+def test_records_under_other_prefix_lengths_still_pass(cluster, host, start):
+    cluster.greylist.configure({"network4": 28})
+    with start(host) as node:
+        node.greylist.configure({"delay": 1, "network4": 16})
+        eventually(lambda: node.greylist.check(**TRIPLET).action == "pass")
+    join(cluster, host)
+    with start(host):
+        eventually(lambda: not is_merging(host))
+        assert cluster.greylist.check(**TRIPLET).action == "pass"
+        assert cluster.greylist.settings().network4 == 28
 
 
 def test_hosts_of_a_dismantled_cluster_form_another(cluster, host, start, smtp, tmp_path):

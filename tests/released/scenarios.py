@@ -303,6 +303,7 @@ def cluster_dismantling() -> Entries:
     yield [_dismantle("another"), _dismantle(every_node=False)]
     yield [_dismantle(), _dismantle()]
     yield [["destroy", "event-2", FACTS[1], True, "", False], ["prefer", []]]
+    yield [["keep-queues", each] for each in ("stranger", FOUNDER[0], FOUNDER[0])]
     yield OperationOf("config", [["set", "late", 1, *ORIGIN, None]])
 
 
@@ -375,6 +376,7 @@ def quarantine_merging() -> Entries:
     yield [merge(copy(1, 1, "delivered", "delivered", "failed"))]
     malformed = (5, copy(7, day, "claimed"), copy(7, day, *["failed"] * 4), copy(7, day, captured=-1))
     yield [merge(copy(8, day), each) for each in malformed]
+    yield [["discard-many", [(2).to_bytes(16)], *ORIGIN], merge(copy(2, day))]
     yield [["settings", {"messages": 1}, *ORIGIN]]
     yield [merge(*(copy(n, day) for n in range(count))) for count in (BATCH_MESSAGES + 1, BATCH_MESSAGES)]
 

@@ -36,7 +36,8 @@ from raftcluster.lifecycle.machine_set import MachineSet, Migrator
 from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import FACTS, FORMER_PRODUCT, ClusterView
-from raftcluster.membership.teardown.division import Divisible
+from raftcluster.membership.teardown.division import Divisible, are_queues_elsewhere
+from raftcluster.objects.queue import Queue, erase_items
 from raftcluster.storage.directory import LEAVE, DataDirectory, read_file, read_object
 from raftcluster.storage.former_records import FORMER
 from raftcluster.storage.log import LogStore, segment_files
@@ -75,6 +76,7 @@ class StoppedNode(Closing):
         examination: DirectoryReport | None = None,
     ) -> None:
         self._directory = directory
+        self._queues = [each for each in machines.versions if isinstance(each, Queue)]
         self._perishables = machines.perishables
         self.examination = examination or examine(directory)
         if self.examination.has_lost_tables:
@@ -167,7 +169,10 @@ class StoppedNode(Closing):
         self.applier.stamp = now
 
     def keep_share(self, divisibles: Iterable[Divisible], node_id: str) -> None:
-        """Make `found_cluster` keep only this node's share of the `divisibles`. Other files are deleted at once."""
+        """Make `found_cluster` keep only this node's share of the `divisibles` and of the queued items.
+
+        The files of other shares are deleted at once.
+        """
         view = self.view()
         overlay = self.applier.overlay
         overlay.begin()
@@ -175,6 +180,8 @@ class StoppedNode(Closing):
             each.keep_share(
                 self._directory.path, lambda machine: overlay.view(machine.name, machine.tables), view, node_id
             )
+        for queue in self._queues if are_queues_elsewhere(view, node_id) else ():
+            erase_items(queue, overlay.view(queue.name, queue.tables), self.applier.stamp)
         overlay.commit()
 
     def found_cluster(self, genesis: Value, origin: Value, node_id: str, revision: int) -> None:

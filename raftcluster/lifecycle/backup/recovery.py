@@ -55,14 +55,14 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.changes.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.joining.creation import first_generation
 from raftcluster.membership.joining.join_protocol import request_greeting
-from raftcluster.membership.joining.node_record import LEFT, TWO_HOSTS, has_mail
+from raftcluster.membership.joining.node_record import LEFT, SUCCEEDS, TWO_HOSTS, has_mail
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.records import SCHEMA, ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.cleanup import LeaveMarker
-from raftcluster.membership.teardown.division import Divisible
+from raftcluster.membership.teardown.division import Divisible, is_removed
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import is_endorsed, majority
 from raftcluster.membership.trust.recovery_statement import (
@@ -346,6 +346,9 @@ def continue_alone(
         decision = _stored_decision(directory.path / RECOVER)
         if decision is None:
             decision = _new_decision(directory, node, state, [marker.author, marker.reason]) | {LEFT: marker.event_id}
+            view = state.view()
+            if view.is_dismantled or is_removed(view, node["node_id"]):
+                decision[SUCCEEDS] = node["cluster_id"]
             _store_decision(directory, node, decision)
         _execute(directory, node, state, decision, extensions, system_log)
 
@@ -677,6 +680,9 @@ def _execute(
             GIVEN_UP: decision[GIVEN_UP],
             FORMER_KEYS: decision[FORMER_KEYS],
         }
+    about.pop(SUCCEEDS, None)
+    if SUCCEEDS in decision:
+        about[SUCCEEDS] = decision[SUCCEEDS]
     about.pop(RECOVERED_MEMBERS, None)
     directory.write_node(about)
     failpoints.reach("recover.identity")

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
 
 READING_SECONDS: Final = 8.0
-"""Time budget for verifying files. After that, a file counts as intact, so that the others wait long enough."""
+"""Time budget for verifying files. After that, a file counts as intact, because new mail waits meanwhile."""
 RELEASE_SECONDS: Final = 8.0
 """How long a member waits for the outcome of releases that were under way when the cluster ended."""
 PROPOSAL_SECONDS: Final = 10.0
@@ -61,7 +61,7 @@ class MessageDivision(Divisible):
 
     # ---- Dismantling
 
-    def claim_share(self) -> None:
+    def claim_share(self, on_progress: Callable[[], None]) -> None:
         host = self._context.host
         end_of_reading = time.monotonic() + READING_SECONDS
         releasing: list[bytes] = []
@@ -69,9 +69,13 @@ class MessageDivision(Divisible):
         while messages := host.query(NAME, partial(_read_batch, after)):
             after = messages[-1].content.id
             releasing += host.query(NAME, partial(_read_claimed, [each.content.id for each in messages]))
-            is_reading = time.monotonic() < end_of_reading
-            usable = [each for each in messages if self._can_release(each, is_reading)]
-            if ids := sorted({each.content.id for each in usable} - self._left_to_receivers(usable, is_reading)):
+            usable = []
+            for message in messages:
+                if self._can_release(message, is_reading=time.monotonic() < end_of_reading):
+                    usable.append(message)
+                on_progress()
+            left = self._left_to_receivers(usable, time.monotonic() < end_of_reading, on_progress)
+            if ids := sorted({each.content.id for each in usable} - left):
                 propose(host, ["keep", host.id, [*ids]], deadline=PROPOSAL_SECONDS)
         # Without the outcome of a release, the host that keeps the message would deliver it again.
         end = time.monotonic() + RELEASE_SECONDS
@@ -85,7 +89,9 @@ class MessageDivision(Divisible):
             return not is_reading or hashlib.file_digest(file, "sha256").digest() == message.content.digest  # type: ignore[call-overload]
         return False
 
-    def _left_to_receivers(self, messages: Sequence[HeldMessage], is_reading: bool) -> set[bytes]:
+    def _left_to_receivers(
+        self, messages: Sequence[HeldMessage], is_reading: bool, on_progress: Callable[[], None]
+    ) -> set[bytes]:
         """Return the ids of the messages that another member has received, and is able to claim."""
         links = self._context.links.links()
         peers = {each.name: each.node_id for each in self._context.node.members.list() if each.node_id in links}
@@ -101,7 +107,7 @@ class MessageDivision(Divisible):
         ask = ask_for_states if is_reading else ask_for_presence
         for peer, contents in questions.items():
             with suppress(RaftclusterError):  # This node then claims them.
-                states = zip(contents, ask(self._context.links, peer, contents), strict=True)
+                states = zip(contents, ask(self._context.links, peer, contents, on_progress), strict=True)
                 left.update(each.id for each, state in states if state in ("intact", "unchecked"))
         return left
 

@@ -7,7 +7,8 @@ Tables
     expiries  expires (8) + id -> ""
     state     "token" -> the last claim's token; "count", "bytes" of all messages; "settings": see `settings`;
               "retention" -> the id up to which a changed retention was applied, while that is under way;
-              "hand-over" -> `HandOver`; "keeper " + id -> the id of the node that keeps the message (see `division`)
+              "hand-over" -> `HandOver`; "keeper " + id -> the id of the node that keeps the message (see `division`);
+              "deleted " + id -> the former expiry (8) of a discarded or evicted message; "deletions" -> their number
     acts      the `trail` of releases and discards: see `QuarantineAct`
 
 Commands
@@ -27,7 +28,8 @@ Commands
 
 `merge` adds the records of another cluster, with their expiry times. It neither evicts nor refuses for lack of room,
 because their mail has been acknowledged. If a message is already here, it gets the copy's deliveries and the later
-expiry. A copy whose id is taken by a different message is left out.
+expiry. A copy whose id is taken by a different message is left out. So is, like an expired one, the copy of a message
+that this cluster has discarded or evicted.
 
 `claim-again` can also move a recipient from delivered to claimed, provided that no other claim was made since the one
 that it names. The recipient then counts as not having the message until this claim delivers it.
@@ -58,7 +60,7 @@ from raftcluster.errors import Refusal, Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.machines.confinement import has_safe_defaults
+from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.internal.machines.machine_parts import (
     NUMBER,
@@ -114,6 +116,11 @@ RETENTION: Final = b"retention"
 HAND_OVER_MS: Final = 120_000
 """How long a member captures nothing, in case its removal is neither completed nor canceled."""
 
+DELETIONS_MAX: Final = 1_000_000
+"""Maximum number of deleted messages whose ids are remembered, in about 50 MB. The oldest are dropped first."""
+
+_DELETED: Final = b"deleted "
+_DELETIONS: Final = b"deletions"
 _HAND_OVER: Final = b"hand-over"
 _KEEPER: Final = b"keeper "
 _TOKEN: Final = b"token"
@@ -471,10 +478,13 @@ class QuarantineMachine(GatedMachine):
             check_row(codec.unpack(value), str, str, int, int, bool)
         elif key.startswith(_KEEPER):
             check_text("node", value.decode(), core_limits.NAME_BYTES)
+        elif key.startswith(_DELETED):
+            check_bytes("id", key.removeprefix(_DELETED), ID_BYTES)
+            check_bytes("expiry", value, NUMBER.size)
         elif key == RETENTION:
             check_bytes("id", value or bytes(ID_BYTES), ID_BYTES)
         else:
-            check_counter(key, value, _TOKEN, _COUNT, _BYTES, trail.NEWEST)
+            check_counter(key, value, _TOKEN, _COUNT, _BYTES, _DELETIONS, trail.NEWEST)
 
 
 def check_key(key: bytes) -> None:
@@ -700,6 +710,9 @@ def _merge(tables: Tables, time: int, copies: Sequence[Value]) -> list[Value]:
             if expires <= time:
                 expired.append(copy.id)
                 continue
+            if has_consistent_results() and tables.get(STATE, _DELETED + copy.id) is not None:
+                expired.append(copy.id)
+                continue
             _insert(tables, copy.id, codec.pack([*content[1:], copy.seal]), min(copy.captured, time), expires)
         message = read_message(tables, time, copy.id)
         if (message.content.digest, message.content.envelope) == (content.digest, content.envelope):
@@ -779,7 +792,7 @@ def _make_room(tables: Tables, time: int, settings: QuarantineSettings, needed: 
 
 def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit: str) -> None:
     for ident in idents:
-        _remove(tables, ident)
+        _delete(tables, time, ident)
     if idents:
         _record_act(tables, ("evicted", max(idents), 0, b"", "", node, time, len(idents), limit))
 
@@ -804,7 +817,7 @@ def _discard_many(tables: Tables, idents: Sequence[Value], origin: _Origin) -> l
         if len(free) <= SINGLE_ACTS:
             delivered = read_message(tables, time, ident).delivered
             _record_act(tables, ("discarded", ident, 0, b"", author, node, time, delivered, reason))
-        _remove(tables, ident)
+        _delete(tables, time, ident)
     if len(free) > SINGLE_ACTS:
         _record_act(tables, ("discarded-many", max(free), 0, b"", author, node, time, len(free), reason))
     return [len(free), claimed]
@@ -917,9 +930,24 @@ def _discard(tables: Tables, time: int, ident: Value, author: str, node: str) ->
             raise Claimed(
                 f"recipient {release.number} is claimed by {release.node}", subject=ident.hex(), remedy="wait a while"
             )
-    _remove(tables, ident)
+    _delete(tables, time, ident)
     _record_act(tables, ("discarded", ident, 0, b"", author, node, time, message.delivered, ""))
     return True
+
+
+def _delete(tables: Tables, time: int, ident: bytes) -> None:
+    """Remove a message before its expiry, and remember its id until then, so that no joining host brings it back."""
+    if has_consistent_results():
+        _, expires, _, _ = codec.unpack(tables.get(STATES, ident) or b"")
+        count = read_number(tables, _DELETIONS) + (tables.get(STATE, _DELETED + ident) is None)
+        tables.put(STATE, _DELETED + ident, NUMBER.pack(expires))
+        # Each deletion drops up to two ids, so that a tick has nothing to do. Ids begin with their time.
+        for key, row in tables.scan(STATE, _DELETED, _DELETED + b"\xff" * (ID_BYTES + 1), limit=2):
+            if count > DELETIONS_MAX or NUMBER.unpack(row)[0] <= time:
+                tables.delete(STATE, key)
+                count -= 1
+        put_number(tables, _DELETIONS, count)
+    _remove(tables, ident)
 
 
 def _remove(tables: Tables, ident: bytes) -> int:

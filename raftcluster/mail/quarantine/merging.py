@@ -5,7 +5,8 @@ copies as they do for new mail.
 
 Two hosts of a dismantled cluster may both know a message. A recipient who got it through either host counts as having
 it. If either side no longer has the record, its audit trail tells who got the message. A discard counts only if the
-cluster has made it, because the joining host may have discarded its copy as a duplicate.
+cluster has made it, because the joining host may have discarded its copy as a duplicate. The command
+knows which messages the cluster has deleted. For the discards that release 2.0 has made, there is only the audit trail.
 """
 
 from __future__ import annotations

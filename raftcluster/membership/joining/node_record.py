@@ -24,6 +24,11 @@ TWO_HOSTS: Final = "two_hosts"
 """Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
 LEFT: Final = "left"
 """Field of node.json after leaving a cluster with the data: the "event_id", and the other "members" by name."""
+SUCCEEDS: Final = "succeeds"
+"""Field of node.json with the id of the host's former cluster, if none of that cluster's records were lost on the way.
+
+They were brought along by a join, or divided among the hosts, or stayed in a cluster that goes on.
+"""
 WANTS_FIREWALL: Final = "wants_firewall"
 """Field of node.json with the administrator's choice. The field `firewall` says whether the node has a table.
 

@@ -69,6 +69,8 @@ PAUSE_AFTER_ACTION: Final = 0.005
 """Seconds to pause after an action. Nonzero, so that an action with no effect cannot cause a busy loop."""
 PROPOSE_TIMEOUT: Final = 5.0
 """Timeout in seconds for the outcome of a command that the reconciler proposes."""
+SIGN_OF_LIFE_INTERVAL: Final = 2.0
+"""Seconds between the commands by which a node shows that it is still claiming its share of a dismantled cluster."""
 CLOSE_TIMEOUT: Final = 0.5
 """Seconds that `close` waits for a pending commit."""
 READMISSION_INTERVAL: Final = 4.0
@@ -201,6 +203,9 @@ class Reconciler(Background):
         # When any link was last replaced, or this node's certificate last changed.
         self._relinked_at = -RELINK_INTERVAL
         self._destroying_since: float | None = None
+        # The revision of the tables at the last step of a dismantling.
+        self._dismantling_revision = 0
+        self._has_claimed = False
         # True once the node is being stopped for good.
         self._stopped = False
         # For each member reported at a new address: its address in the tables at that time, and the reported one.
@@ -333,7 +338,10 @@ class Reconciler(Background):
         status = self._voters.status(learner_ids)
         now = time.monotonic()
         linked = self._links.links()
-        if view.destruction is not None:
+        if view.is_dismantled and view.revision != self._dismantling_revision:  # A member has made progress.
+            self._dismantling_revision = view.revision
+            self._destroying_since = now
+        elif view.destruction is not None:
             self._destroying_since = self._destroying_since or now
         me = self._host.id
         # If one of two voters gave up its vote for a planned stop, the other alone is a majority, for observers too.
@@ -468,6 +476,8 @@ class Reconciler(Background):
             case actions.SignTombstone():
                 self._propose(self._destruction_recorder.signing(view))
             case actions.RecordDestruction():
+                if view.is_dismantled and not self._has_claimed:
+                    self._claim_shares(view)
                 self._destruction_recorder.record(
                     view, self._host.query("cluster", lambda tables, now: ClusterTables(tables).links())
                 )
@@ -495,6 +505,32 @@ class Reconciler(Background):
         error = answers.get()
         if error is not None:
             raise error
+
+    def _claim_shares(self, view: ClusterView) -> None:
+        """Claim this node's share of a dismantled cluster, and keep the other members waiting meanwhile.
+
+        Raises only if the node is closed. It must not report then, so that it resumes after its restart.
+        """
+        assert view.destruction is not None and view.facts is not None
+        decision: Value = ["dismantle", view.destruction.event_id, view.facts.name, True, view.destruction.reason]
+        shown_at = time.monotonic()
+
+        def on_progress() -> None:
+            nonlocal shown_at
+            if self._closed.is_set():
+                raise Unavailable("the node is closed", subject=self._host.name)
+            if time.monotonic() - shown_at >= SIGN_OF_LIFE_INTERVAL:
+                shown_at = time.monotonic()
+                self._host.submit("cluster", decision, lambda result, error: None, deadline=PROPOSE_TIMEOUT)
+
+        try:
+            self._destruction_recorder.claim_shares(view, self._propose, on_progress)
+        except RaftclusterError as error:
+            if self._closed.is_set():
+                raise
+            # The others may be gone, so a retry could fail forever.
+            log.warning("some data may be kept by more than one host: %s", error)
+        self._has_claimed = True
 
     def _report_baseline(self) -> None:
         """Report the baseline features for the absent members. The audit trail omits this, since it is no upgrade."""

@@ -51,6 +51,7 @@ from raftcluster.membership.state.tables import (
     GENERATION,
     MEMBERS,
     OBSERVER_TOKENS,
+    QUEUE_KEEPER,
     STANDING,
     TOKENS,
     Commands,
@@ -104,7 +105,10 @@ class ClusterMachine(GatedMachine):
         if verb != "genesis":
             if cluster.facts() is None:
                 raise rejected("no-cluster", "the cluster has no genesis yet")
-            if verb not in (*destruction.ALLOWED_VERBS, "dismantle") and tables.get(FACTS, b"destroyed") is not None:
+            if (
+                verb not in (*destruction.ALLOWED_VERBS, "dismantle", "keep-queues")
+                and tables.get(FACTS, b"destroyed") is not None
+            ):
                 raise rejected("destroyed", "the cluster is being destroyed: nothing changes any more")
         # Check this before applying the command, because afterward every command would look like a duplicate.
         is_repeated = note is not None and audit_trail.is_repeated(cluster, verb, arguments)
@@ -163,6 +167,7 @@ _FACTS: Final[dict[bytes, Callable[[bytes], object]]] = {
     b"enabled": lambda value: _is_features(unpack(value)),
     b"features": lambda value: all(map(_is_features, dict(unpack(value)).values())),
     b"leaving": lambda value: type(unpack(value)) is str,
+    QUEUE_KEEPER: lambda value: type(unpack(value)) is str,
     DEMOTING: lambda value: type(unpack(value)) is str,
     OBSERVER_TOKENS: lambda value: all(type(token_id) is str for token_id in unpack(value)),
     STANDING: lambda value: all(type(request) is bytes for request in dict(unpack(value)).values()),

@@ -34,6 +34,8 @@ TOKENS: Final = "tokens"
 GENERATION: Final = "generation"
 FACTS: Final = "facts"
 CHAIN: Final = "chain"
+QUEUE_KEEPER: Final = b"queue-keeper"
+"""Key in `facts` of the id of the member that keeps the items of all queues when the cluster is dismantled."""
 FORMER_PRODUCT: Final = b"former-product"
 """Key in `facts` for the product's former name, while the product is being renamed."""
 DEMOTING: Final = b"demoting"
@@ -91,6 +93,11 @@ class ClusterTables:
     def is_dismantled(self) -> bool:
         """Return True if the cluster is being destroyed, and its members keep their data."""
         return self.get(FACTS, DISMANTLED) is not None
+
+    def queue_keeper(self) -> str:
+        """Return the node id of the member that keeps the items of the queues after the dismantling, or ""."""
+        row = self.get(FACTS, QUEUE_KEEPER)
+        return "" if row is None else str(unpack(row))
 
     def removing(self) -> str:
         """Return the node id of the member that is being removed, or "" if there is none."""
@@ -342,6 +349,8 @@ class ClusterView:
     """The newest generation, if it was aborted."""
     is_dismantled: bool = False
     """True if the members keep their data in the `destruction`."""
+    queue_keeper: str = ""
+    """Node id of the first member that has claimed the items of the queues in a dismantling, or "" if none has."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
@@ -379,6 +388,7 @@ class ClusterView:
             renewal_failed=aborted is not None and not aborted.patient,
             aborted_generation=aborted,
             is_dismantled=cluster.is_dismantled(),
+            queue_keeper=cluster.queue_keeper(),
         )
 
     def live(self) -> dict[str, Member]:

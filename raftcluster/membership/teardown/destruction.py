@@ -11,6 +11,8 @@ node verifies them before it acts.
 
 `dismantle` is `destroy` for members that keep their data. It also ends all changes to the other state machines (see
 `consensus.applier`), and instead of removing its data, each node becomes a cluster of one (see `lifecycle.leaving`).
+Before it records, each node claims its share of the data that only one host may keep (see `division`). That takes as
+long as the data demands, so the node repeats `dismantle` as a sign of life, and the timeouts count from the last one.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from raftcluster.membership.reconciliation.actions import (
     Wipe,
 )
 from raftcluster.membership.state.records import Destruction, rejected
-from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
+from raftcluster.membership.state.tables import FACTS, QUEUE_KEEPER, ClusterView, Commands, WritableClusterTables
 
 FAREWELL_TIMEOUT: Final = 5.0
 """Seconds that a node waits for the reports of members without a link before it wipes itself.
@@ -167,6 +169,14 @@ def _recorded(tables: WritableClusterTables, time: int, node_id: str) -> Value:
     return None
 
 
+def _keep_queues(tables: WritableClusterTables, time: int, node_id: str) -> Value:
+    """Store a member's claim on the items of all queues. The first claim wins."""
+    _decided(tables, node_id)
+    if not tables.queue_keeper():
+        tables.put(FACTS, QUEUE_KEEPER, pack(node_id))
+    return None
+
+
 def _decided(tables: WritableClusterTables, node_id: str) -> Destruction:
     """Return the decision to destroy the cluster. Raises `Rejected` if there is none or the node is not a member."""
     decided = tables.destruction()
@@ -179,6 +189,7 @@ def _decided(tables: WritableClusterTables, node_id: str) -> Destruction:
 COMMANDS: Commands = {
     "destroy": (_destroy, (str, str, bool, str, bool)),
     "dismantle": (_dismantle, (str, str, bool, str)),
+    "keep-queues": (_keep_queues, (str,)),
     "signed": (_signed, (str, bytes, bytes)),
     "recorded": (_recorded, (str,)),
 }

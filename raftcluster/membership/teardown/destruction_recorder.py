@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any
 
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.events.catalogue import utc_time
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal import failpoints
-from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.membership.state.audit_trail import ITSELF
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
@@ -30,8 +31,6 @@ from raftcluster.storage.directory import (
     DataDirectory,
     archive,
 )
-
-log = get_queued_logger("raftcluster.cluster")
 
 
 class DestructionRecorder:
@@ -86,17 +85,24 @@ class DestructionRecorder:
         key = self._keystore.identity(view.head.content().generation).key
         return ["signed", self._node_id, *signature(key, DestructionStatement.of_view(view).pack())]
 
+    def claim_shares(
+        self, view: ClusterView, propose: Callable[[Value], None], on_progress: Callable[[], None]
+    ) -> None:
+        """Claim what this node keeps of a dismantled cluster. Raises the errors of `propose` and `on_progress`."""
+        # An arbiter or an observer is unlikely to run the consumers.
+        is_eligible = self._node_id not in view.observers() and not self._directory.read_node().get("arbiter")
+        if is_eligible and CONSISTENT_RESULTS in view.enabled:
+            with suppress(Unavailable, OutcomeUnknown):  # It may outlast an election, and other members claim too.
+                propose(["keep-queues", self._node_id])
+        for each in self._divisibles:
+            each.claim_share(on_progress)
+
     def record(self, view: ClusterView, links: list[ManifestLink]) -> None:
         """Build the tombstone from the cluster's tables, and archive it with the destruction event (teardown step 1).
 
         Raises `OSError`.
         """
         assert view.destruction is not None
-        for each in self._divisibles if view.is_dismantled else ():
-            try:
-                each.claim_share()
-            except RaftclusterError as error:  # The others may be gone, so a retry could fail forever.
-                log.warning("some %s may be kept by more than one host: %s", each.name, error)
         self._record(Tombstone(DestructionStatement.of_view(view).pack(), view.destruction.signatures, links))
 
     def verify(self, data: bytes) -> DestructionStatement:

@@ -2,6 +2,7 @@
 
 A host that leaves keeps a copy of all tables. That is wrong for records that stand for work to be done once, such as
 held messages. Their owner implements `Divisible` on its `RecordedFiles`, and records in the log who keeps what.
+The items of the application's queues all stay with one member, so that they keep their order.
 """
 
 from __future__ import annotations
@@ -15,6 +16,20 @@ from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
 
 
+def is_removed(view: ClusterView, node_id: str) -> bool:
+    """Return True if a node's own last `view` shows that its cluster goes on without it."""
+    is_out = view.removing == node_id or (node_id in view.members and node_id not in view.live())
+    return is_out and view.destruction is None
+
+
+def are_queues_elsewhere(view: ClusterView, node_id: str) -> bool:
+    """Return True if a node's own last `view` proves that another host keeps the items of the queues."""
+    if view.destruction is None:
+        return is_removed(view, node_id)
+    # The end of this node's log may be uncommitted. But a member reports only after its claim was committed.
+    return view.queue_keeper != node_id and view.queue_keeper in view.destruction.recorded
+
+
 class Divisible(ABC):
     """Records of which each should survive in exactly one cluster. In doubt, a host keeps a record that it can use."""
 
@@ -25,10 +40,10 @@ class Divisible(ABC):
         """Return the number of records in the cluster."""
 
     @abstractmethod
-    def claim_share(self) -> None:
+    def claim_share(self, on_progress: Callable[[], None]) -> None:
         """Claim the records that this node keeps. Called after `dismantle`, before the node reports `recorded`.
 
-        Idempotent. Raises the errors of a proposal.
+        Calls `on_progress` after each small step. Idempotent. Raises its errors, and those of a proposal.
         """
 
     @abstractmethod

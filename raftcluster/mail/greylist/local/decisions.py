@@ -36,7 +36,18 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
-from raftcluster.mail.greylist.local.records import Applied, Correction, LocalAlias, LocalRecord, LocalTable, Own, Rows
+from raftcluster.mail.greylist.local.records import (
+    ALIASES_PREFIX,
+    CLIENTS_PREFIX,
+    RECORDS_PREFIX,
+    Applied,
+    Correction,
+    LocalAlias,
+    LocalRecord,
+    LocalTable,
+    Own,
+    Rows,
+)
 from raftcluster.mail.greylist.machine import check
 from raftcluster.mail.greylist.machine.aliases import ALIAS, STORED
 from raftcluster.mail.greylist.machine.check import CheckOutcome
@@ -132,9 +143,9 @@ class LocalDecisions(Background):
         self._rows = rows
         self._clock = clock
         self._label = (node.rstrip(b"\0")[: NODE_BYTES - 1] + b"*").ljust(NODE_BYTES, b"\0")
-        self._records = LocalTable(rows, b"greylist/", LocalRecord.decode)
-        self._clients = LocalTable(rows, b"greylist-clients/", decode_client)
-        self._aliases = LocalTable(rows, b"greylist-aliases/", LocalAlias.decode)
+        self._records = LocalTable(rows, RECORDS_PREFIX, LocalRecord.decode)
+        self._clients = LocalTable(rows, CLIENTS_PREFIX, decode_client)
+        self._aliases = LocalTable(rows, ALIASES_PREFIX, LocalAlias.decode)
         # Maps each merge command to the table whose rows it carries, in merge order.
         self._tables: dict[str, LocalTable[Any]] = {
             "merge": self._records,

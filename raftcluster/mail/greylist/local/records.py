@@ -16,15 +16,19 @@ from typing import Final, NamedTuple, Protocol
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.machine.checks import Related, read_related
-from raftcluster.mail.greylist.machine.clients import ClientRecord, client_key, read_client
+from raftcluster.mail.greylist.machine.clients import ClientRecord, client_key, decode_client, read_client
 from raftcluster.mail.greylist.machine.clients import join as join_clients
 from raftcluster.mail.greylist.machine.machine import read_record, read_settings
 from raftcluster.mail.greylist.machine.record import Record, decode_record, join
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES
-from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones, is_forgotten
+from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN, ActiveTombstones, is_forgotten
 from raftcluster.mail.greylist.request import CheckRequest
 
 log = get_queued_logger("raftcluster.greylist")
+
+RECORDS_PREFIX: Final = b"greylist/"
+CLIENTS_PREFIX: Final = b"greylist-clients/"
+ALIASES_PREFIX: Final = b"greylist-aliases/"
 
 _BEGAN: Final = Struct(">Q")
 _ALIAS: Final = Struct(f">Q{KEY_BYTES}s")
@@ -250,6 +254,27 @@ class Applied:
             if request.hinted or request.current.counts_clients:
                 network = request.network
                 self.clients[client_key(network)] = living_client(tables, network, own.client, tombstones, now)
+
+
+def remove_forgotten(rows: Rows, tables: ReadTables, now: int) -> None:
+    """Delete the local rows that a tombstone in `tables` hides, before the node gets the tables of another cluster."""
+    if not tables.scan(FORGOTTEN, limit=1):
+        return
+    tombstones = ActiveTombstones(tables, now)
+    records = LocalTable(rows, RECORDS_PREFIX, LocalRecord.decode)
+    clients = LocalTable(rows, CLIENTS_PREFIX, decode_client)
+    if forgotten := {
+        key: row
+        for key, row, own in records.read(list(records.keys))
+        if tombstones.covers(key, own.record.first, own.record.triplet)
+    }:
+        records.remove(forgotten)
+    if forgotten := {
+        key: row
+        for key, row, own in clients.read(list(clients.keys))
+        if tombstones.covers_client(own.sequence, own.network)
+    }:
+        clients.remove(forgotten)
 
 
 def living_record(

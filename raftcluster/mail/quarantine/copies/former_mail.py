@@ -14,6 +14,9 @@ that the host had before it joined also count as former mail.
 A deferred message keeps its id when the mail server resends it, so it may be held after mail with newer ids. Its file
 is rewritten at that point. A file with an older id therefore also counts as former mail if it was written after the
 newest inherited message, and before the founding or this host's move.
+
+None of this applies if no record was lost when the host changed its cluster, as in a dismantling that its log shows.
+The files without a record are then only those of deferred or deleted mail, which the sweeper removes as always.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ from raftcluster.mail.quarantine.ids import id_at, time_of
 from raftcluster.mail.quarantine.machine import ID_BYTES, MESSAGES, NAME, STATES
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
+from raftcluster.membership.joining.node_record import SUCCEEDS
 from raftcluster.storage.directory import replace_file, sync_directory
 from raftcluster.storage.former_records import read_records
 from raftcluster.storage.unmerged import is_merging
@@ -55,6 +59,10 @@ log = get_queued_logger("raftcluster.quarantine")
 
 _KEY: Final = b"quarantine/inherited"
 """Key of the `_Inheritance` in the local store."""
+_COMPARED: Final = b"quarantine/compared"
+"""Key in the local store of the id of the last cluster in which all former mail was set aside."""
+_SETTLED: Final = b"quarantine/settled"
+"""Key in the local store of the wall clock time before which no file of former mail was written, in milliseconds."""
 _ROWS: Final = 100
 """Number of records looked up per read on the tick thread."""
 _THROTTLE_SECONDS: Final = 0.002
@@ -96,7 +104,8 @@ class FormerMail(Background):
         """Return the active alarms by code. Never blocks."""
         found = (
             f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "
-            "it cannot be released, and this host cannot rule out that Postfix has sent some of it again or still will "
+            "it cannot be released, and this host cannot rule out that Postfix has sent some of it again or still "
+            "will, or that another host holds it "
             "(deliver the messages you want with `sendmail -i RECIPIENT < FILE`, and delete the files; "
             "a file ID.envelope, if there is one, names the sender and the recipients)"
         )
@@ -134,9 +143,13 @@ class FormerMail(Background):
         for ident in former & deferred:
             self._unacknowledged.delete(ident)
         self._unacknowledged.remove_outdated()
-        former -= deferred
-        if not former:
-            return
+        if former := former - deferred:
+            self._move_all(former)
+        cluster_id = inheritance.cluster_id.encode()
+        if not self._closed.is_set() and self._context.local.get(_COMPARED) != cluster_id:
+            self._context.local.put(_COMPARED, cluster_id)
+
+    def _move_all(self, former: Collection[str]) -> None:
         self._folder.mkdir(mode=0o700, exist_ok=True)
         sync_directory(self._folder.parent)
         self._write_envelopes(former)
@@ -151,13 +164,14 @@ class FormerMail(Background):
         end = max(founding, id_at(inheritance.changed_at))
         later = [ident for ident in ids if inheritance.newest < ident < end]
         later += [ident for ident in ids if self._may_be_late_retry(ident, inheritance)]
+        settled_at = int(self._context.local.get(_SETTLED) or 0) if later else 0
         for start in range(0, len(later), _ROWS):
             if self._closed.wait(_THROTTLE_SECONDS):
                 return
             for ident in self._context.host.query(NAME, partial(read_unrecorded, later[start : start + _ROWS])):
                 with suppress(FileNotFoundError):
-                    file = self._store.folder / ident
-                    if ident < founding or 1000 * file.stat().st_mtime < inheritance.changed_at:
+                    written_at = 1000 * (self._store.folder / ident).stat().st_mtime
+                    if written_at >= settled_at and (ident < founding or written_at < inheritance.changed_at):
                         yield ident
 
     def _may_be_late_retry(self, ident: str, inheritance: _Inheritance) -> bool:
@@ -192,7 +206,10 @@ class FormerMail(Background):
         founded_at += unconfirmed_ms(now, time.time() * 1000)
         changed_at = joined[node.id] + unconfirmed_ms(joined[node.id], self._started_at)
         found = _Inheritance(node.facts["cluster_id"], newest, founded_at, changed_at if saved else 0)
-        self._context.local.put(_KEY, codec.pack(list(found)))
+        compared = self._context.local.get(_COMPARED)
+        is_settled = compared is not None and compared.decode() == node.facts.get(SUCCEEDS)
+        settled_at = b"%d" % self._started_at if is_settled else None
+        self._context.local.write({_KEY: codec.pack(list(found)), _SETTLED: settled_at})
         return found
 
     def _write_envelopes(self, ids: Collection[str]) -> None:
