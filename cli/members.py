@@ -72,22 +72,12 @@ def _show_invitation(invited: dict[str, Any]) -> None:
 
     The token must come last, because a script that merges stdout and stderr may take it from the last line.
     """
-    with suppress(RaftclusterError):  # The token is valid either way.
-        _warn_of_missing_voters()
     command = shlex.join(["raftcluster", "join", output.address(invited), "--node", invited["name"]])
     if invited.get("needs_app"):
         command += " --app MODULE:NAME"
     output.echo(f"On {invited['name']} run:  {command}", err=True)
     output.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
     output.echo(invited["token"])
-
-
-def _warn_of_missing_voters() -> None:
-    unlinked = {row["id"] for row in control().status()["members"] if not row["linked"]}
-    rows = _listed() if unlinked else []
-    voters = [row for row in rows if row["role"] == "voter" and not row["asleep_since"]]
-    if down := ", ".join(row["name"] for row in voters if row["node_id"] in unlinked):
-        progress(f"warning: no host can join while a voter is down; first start or remove {down}")
 
 
 @click.group(cls=Commands, invoke_without_command=True)

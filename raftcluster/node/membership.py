@@ -125,7 +125,7 @@ class NodeMembership:
             on_refused=on_refused,
             answer=self.destruction.answer,
             members=lambda: self.members,
-            linked=lambda: voters.quorum().up,
+            quorum=voters.steady_quorum,
             catching_up=catching_up,
             form=self._inviter.answer if self._inviter else None,
             hash_seed=lambda: replication.seed.record,

@@ -520,22 +520,16 @@ def test_host_waits_until_its_hostname_resolves_to_its_own_address(
 
 @pytest.mark.nightly
 @pytest.mark.slow
-def test_alarm_is_raised_while_a_stopped_voter_blocks_a_join(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listed_host_joins_while_a_voter_is_stopped(hosts: Hosts) -> None:
     hosts.start(1, 2, 3)
     hosts.wait_until_formed()
     hosts.stop(1, 2, 3)
     hosts.peers.append(f"mx4=127.0.0.1:{free_ports(1)[0]}")
-    hosts.start(1, 2)
-    eventually(lambda: all(each._is_started for each in hosts.services.values()))
-    member = hosts.services[1].node
-    monkeypatch.setattr(inviter, "FORMING_ALARM_SECONDS", 0.5)
-    hosts.start(4)
-    eventually(lambda: "mx4 cannot join: no host is added" in member.status()["alarms"].get("forming", ""))
-    assert "has no link to mx3 (start it, or remove it" in member.status()["alarms"]["forming"]
-    assert "mx4 joins cluster" not in hosts.log.text
-    member.members.remove("mx3")
+    hosts.start(1, 2, 4)
     eventually(lambda: hosts.has_node(4), 60)
-    eventually(lambda: "mx4 cannot join" not in member.status()["alarms"].get("forming", ""))
+    hosts.start(3)
+    member = hosts.services[1].node
+    eventually(lambda: [each.role for each in member.members.list()] == ["voter"] * 4, 60)
 
 
 @pytest.mark.nightly

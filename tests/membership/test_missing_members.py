@@ -13,10 +13,11 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster.cli.main import main
 from raftcluster.consensus.replica import Replica
-from raftcluster.errors import TryAgain
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
 from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
 from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.trust import generations
 from raftcluster.node import voters
@@ -64,23 +65,62 @@ def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monke
             server.start()
             invited = CliRunner().invoke(main, ["-C", str(node._directory.path), "invite", "mx3"])
         assert invited.exit_code == 0
-        assert f"first start or remove {dead}" in invited.stderr
         assert invited.output.endswith(invited.stdout), "the token is the last line of the merged output"
         token, spare = invited.stdout.strip(), node.members.invite("mx3")
-        node.members.invite("mx4")
-        how: dict[str, Any] = {"address": node._mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
-        with monkeypatch.context() as patch:
-            patch.setattr(decisions, "COLLECT_TIMEOUT_MS", 1_000)
-            with pytest.raises(TryAgain, match=f"has no link to {dead}") as refused:
-                raftcluster.join(tmp_path / "new", token=token, **how)
-        assert refused.value.code == "aborted"
-        assert "members remove" in refused.value.remedy
 
-        # The remedy works with the same token, and the second token for the name does not outlast the member.
-        node.members.remove(dead, wait_s=SECONDS)
+        # The join needs no feature. The second token for the name does not outlast the member.
+        how: dict[str, Any] = {"address": node._mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
+        monkeypatch.setattr(decisions, "COLLECT_TIMEOUT_MS", 1_000)
         raftcluster.join(tmp_path / "new", token=token, **how)
+        eventually(lambda: read(node).pending is None, SECONDS)
         node.members.remove("mx3", wait_s=SECONDS)
         assert {each.token_id for each in node.tokens.list() if each.revoked} == {spare.id}
+
+
+def test_host_joins_while_a_voter_is_down_and_the_voter_returns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (generations, decisions):
+        monkeypatch.setattr(module, "COLLECT_TIMEOUT_MS", 2_000)
+    monkeypatch.setattr(decisions, "READMISSION_DELAY", 0.5)
+    with Cluster(tmp_path, 3) as cluster:
+        node = cluster.nodes[0]
+        cluster.stop(2)
+        eventually(lambda: len(node._mesh.links()) == 1, SECONDS)
+        newest = read(node).newest
+        how: dict[str, Any] = {"address": node._mesh.address, "node": "mx3", "token": node.members.invite("mx3")}
+        with pytest.raises(Rejected, match="a member is at"):
+            raftcluster.join(tmp_path / "new", listen=("127.0.0.1", cluster.ports[2]), **how)
+        assert read(node).newest == newest, "no voter is left out for a host that is refused"
+
+        raftcluster.join(tmp_path / "new", listen=("127.0.0.1", free_ports(1)[0]), **how)
+        with raftcluster.Node.open(tmp_path / "new", nameservers=None, outlet=None) as new:
+            eventually(lambda: new.id in read(node).chain_voters() and read(node).pending is None, SECONDS)
+            eventually(lambda: node.members.get("mx3").role == "voter", SECONDS)
+            new.config.set("written", "while mx2 was down")
+            returned = cluster.start(2, ready_seconds=0)
+            eventually(lambda: len(node._replica.journal.voters()) == 4, SECONDS)
+            eventually(lambda: returned.config.get("written", consistency="local") == "while mx2 was down", SECONDS)
+
+
+def test_repeated_export_waits_for_the_generation_of_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(generations, "COLLECT_TIMEOUT_MS", 2_000)
+    with Cluster(tmp_path, 3) as cluster, ThreadPoolExecutor(2) as pool:
+        node = cluster.nodes[0]
+        cluster.stop(2)
+        eventually(lambda: len(node._mesh.links()) == 1, SECONDS)
+        file = tmp_path / "request"
+        raftcluster.request_certificate(tmp_path / "new", file, node="mx3", listen=("127.0.0.1", free_ports(1)[0]))
+        waiting: list[object] = []
+        bundle = Admission.bundle
+        monkeypatch.setattr(Admission, "bundle", lambda *given: waiting.append(given) or bundle(*given))
+        monkeypatch.setattr(decisions, "COLLECT_TIMEOUT_MS", 1000 * SECONDS)
+        first = pool.submit(node.certs.export, file.read_bytes())
+        eventually(lambda: waiting or first.done(), SECONDS)
+        second = pool.submit(node.certs.export, file.read_bytes())
+        eventually(lambda: len(waiting) == 2 or second.done(), SECONDS)
+        monkeypatch.setattr(decisions, "COLLECT_TIMEOUT_MS", 2_000)
+        assert first.result()["certificate"] == second.result()["certificate"]
 
 
 def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

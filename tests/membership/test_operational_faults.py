@@ -18,7 +18,7 @@ import raftcluster
 from raftcluster import Node
 from raftcluster.errors import Excluded, OutcomeUnknown, Rejected, StorageRefusal, Unavailable
 from raftcluster.lifecycle.readdress import readdress
-from raftcluster.membership.joining import admission
+from raftcluster.membership.joining import absent_members
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import recovery_statement
@@ -107,7 +107,7 @@ def test_cloned_node_stops_and_the_original_keeps_running(tmp_path: Path) -> Non
 def test_member_that_was_never_started_does_not_block_the_next_join(
     single_node_cluster: Cluster, short_recovery_delays: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(admission, "COLLECT_TIMEOUT_MS", 0)
+    monkeypatch.setattr(absent_members, "COLLECT_TIMEOUT_MS", 0)
     join(single_node_cluster, 1)
     join(single_node_cluster, 2)
     for number in (2, 1):

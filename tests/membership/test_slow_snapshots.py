@@ -10,7 +10,7 @@ import pytest
 
 import raftcluster
 from raftcluster.consensus.ports import Bounds
-from raftcluster.membership.joining import admission
+from raftcluster.membership.joining import absent_members
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import generations
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), py
 def test_returning_member_waits_until_a_joining_member_has_caught_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for module in (admission, decisions, generations):
+    for module in (absent_members, decisions, generations):
         monkeypatch.setattr(module, "COLLECT_TIMEOUT_MS", 2_000)
     may_copy = threading.Event()
     serve = Replication.serve_snapshot

@@ -49,6 +49,7 @@ KINDS: Final = (
     "leadership transfers",
     "voters added",
     "voters removed",
+    "joins without a voter",
     "replacements",
     "empty disks refused",
     "snapshots",
@@ -368,6 +369,10 @@ class Faults:
     def _admit(self) -> None:
         if self._cluster_membership is not None:
             self._cluster_membership.admit()
+
+    def _admit_during_outage(self) -> None:
+        if self._cluster_membership is not None:
+            self._cluster_membership.admit_during_outage()
 
     def _remove(self) -> None:
         if self._cluster_membership is not None:

@@ -13,6 +13,7 @@ These rules are checked here:
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from itertools import pairwise
@@ -20,8 +21,11 @@ from typing import Any, Final
 
 from raftcluster.consensus.cluster_time import FRESH_MS
 from raftcluster.consensus.operations import Operation
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.machine import ReadTables
 from raftcluster.membership.changes import roles
+from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.joining.absent_members import rotation_for_join
 from raftcluster.membership.state.records import SCHEMA
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.trust.manifests import is_endorsed
@@ -68,6 +72,8 @@ class Membership:
         """Generation -> the wall clock of its minter."""
         self.certified: dict[tuple[int, str], bytes] = {}
         """Maps a generation and a member to the request that its certificate was made for, which stands for the key."""
+        self._endorsers: defaultdict[int, set[str]] = defaultdict(set)
+        """Maps a generation to the voters that the manifest before it names."""
         self._observers: set[str] = set()
         """These hosts are invited as observers."""
         self._former_clocks: list[tuple[str, float, float]] = []
@@ -190,6 +196,21 @@ class Membership:
                 self._observers.add(new[0].name)
             self._invite(new[0])
 
+    def admit_during_outage(self) -> None:
+        """Take a voter down for about as long as a generation waits, or for longer, and let a host join meanwhile.
+
+        A smaller cluster first grows to three members, so that it has a voter to spare.
+        """
+        view, random = self.view(), self._scheduler.random
+        if view is None:
+            return
+        voters = [self.reconcilers[name].process for name in sorted(view.chain_voters())]
+        if len({*view.live(), *self._joining}) < 3:
+            self.admit()
+        elif len(voters) >= 3 and not self._joining and all(each.up for each in voters):
+            random.choice(voters).crash(random.uniform(8.0, 25.0))
+            self._scheduler.after(random.uniform(0.0, 2.0), self.admit)
+
     def _invite(self, host: Reconciler) -> None:
         process = self._random_member()
         again = partial(self._scheduler.after, TRY_SECONDS, partial(self._invite, host))
@@ -237,7 +258,33 @@ class Membership:
         else:
             name, label, address, port, product = self._host(host.name)
             who = [name, label, address, port, product, SCHEMA, "standalone", f"t-{name}", csr.ljust(32), csr]
-            self.submit(process, ["begin", "x", who], on_result, 2.0)
+            self._prepare(process, host, partial(self.submit, process, ["begin", "x", who], on_result, 2.0), again)
+
+    def _prepare(
+        self, process: Process, host: Reconciler, begin: Callable[[], None], again: Callable[[], object]
+    ) -> None:
+        """Start a generation that can do without absent members, as `Admission` does. Then call `begin` or `again`."""
+        member = self.reconcilers[process.name]
+        view = member.view()
+        assert process.replica is not None
+        quorum = Quorum(process.replica.journal.voters(), frozenset({member.name, *member.links}))
+        try:
+            rotation = None if host.name in view.members else rotation_for_join(view, quorum, tuple)
+        except (Rejected, TryAgain) as error:
+            self._scheduler.counts[f"joins put off: {error.code}"] += 1
+            again()
+            return
+
+        def on_result(result: list[Any] | None) -> None:
+            if result is None or result[0] != 0:
+                again()
+            else:
+                begin()
+
+        if rotation is None:
+            begin()
+        else:
+            self.submit(process, ["rotate", "x", *rotation], on_result, 2.0)
 
     def _finish_join(self, host: Reconciler, number: int) -> None:
         """Install the host's certificate once it is issued, or start over if the generation was abandoned."""
@@ -251,6 +298,10 @@ class Membership:
                 host.member = True
                 self._joining.discard(host.name)
                 self._scheduler.counts["hosts let in"] += 1
+                left_out = [name for each in held if each.number == number for name in each.excluded]
+                self._scheduler.counts["joins without a voter"] += any(
+                    name in self._endorsers[number] for name in left_out
+                )
                 self._scheduler.trace(host.name, f"is let in, generation {number}")
                 host.process.start()
                 host.run()
@@ -307,6 +358,7 @@ class Membership:
             self.check(False, text)
         if (coming := ClusterTables(tables).pending()) is not None and coming.root:
             self.certified |= {(coming.number, name): request for name, request in coming.requests.items()}
+            self._endorsers[coming.number].update(ClusterTables(tables).chain_voters())
         chain = ClusterTables(tables).links()
         for before, link in pairwise(chain[self._checked :]):
             signed = [each for each in link.endorsements if each in before.content().voters]

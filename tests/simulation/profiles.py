@@ -280,6 +280,15 @@ def _members(random: Random) -> Options:
     )  # fmt: skip
 
 
+def _joins(random: Random) -> Options:
+    """Hosts join while a voter is down for longer than a generation waits for it, among other faults."""
+    faults = (*PARTITIONS, *CRASHES, "transfer", "remove", "rotate", *("admit during outage",) * 16)
+    return replace(
+        _members(random), spares=5, faults=faults, faults_per_second=0.7, operations_per_second=2.0, seconds=40.0,
+        sweep=4.0, destroyed=False,
+    )  # fmt: skip
+
+
 def _observers(random: Random) -> Options:
     """Voters and observers join, change their roles and are removed, while nodes crash and certificates are renewed."""
     faults = (*PARTITIONS, *CRASHES, "pause", "transfer", "admit", "remove", *("rotate",) * 3, *("role",) * 12)
@@ -423,6 +432,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "half_broken": _half_broken,
     "lame": _lame,
     "members": _members,
+    "joins": _joins,
     "observers": _observers,
     "renewal": _renewal,
     "stops": _stops,

@@ -36,16 +36,17 @@ from raftcluster.membership.api import (
     read_with,
     remove_for_rejoin,
 )
+from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining import join_protocol as protocol
+from raftcluster.membership.joining.absent_members import rotation_for_join
 from raftcluster.membership.joining.join_protocol import Bundle
-from raftcluster.membership.joining.missing_voters import refusal_for_missing_voters
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import lacking
-from raftcluster.membership.state.records import Generation, Invitation, Member, differences, rejected
+from raftcluster.membership.state.records import Invitation, Member, differences, rejected
 from raftcluster.membership.state.tables import ClusterTables, ClusterView, expect
-from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS, busy, check_key_accepted
+from raftcluster.membership.trust.generations import busy, check_joiner, check_key_accepted
 from raftcluster.membership.trust.manifests import ManifestLink, is_endorsed
 from raftcluster.transport.certificates import (
     certificate_hash,
@@ -65,7 +66,7 @@ log = get_logger("raftcluster.cluster")
 Progress = Callable[[str], None]
 REJOIN_REASON: Final = "it rejoins without its data"
 MOVE_REASON: Final = "the host that joins cannot look up its name"
-ABSENT_REASON: Final = "a host joins while another one that has joined is not running"
+ABSENT_REASON: Final = "a host joins while a member is down"
 READMISSION_REASON: Final = "it has slept through a generation"
 
 KEY_REFUSAL_RETENTION: Final = 60.0
@@ -83,7 +84,7 @@ class Admission:
         on_refused: Callable[[str, str, str], None] = lambda code, address, reason: None,
         answer: Callable[[TlsStream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
-        linked: Callable[[], Collection[str]] | None = None,
+        quorum: Callable[[], Quorum] | None = None,
         catching_up: Callable[[], Collection[str]] = tuple,
         form: Callable[[TlsStream, bytes, Value], None] | None = None,
         hash_seed: Callable[[], bytes | None] = lambda: None,
@@ -93,14 +94,14 @@ class Admission:
 
         `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
         a tombstone, and `form(stream, nonce, question)` answers a host whose data directory is empty. `members()`
-        returns the API used to remove a member that rejoins. `linked()` returns the members that are up, and
+        returns the API used to remove a member that rejoins. `quorum()` tells which members are up, and
         `catching_up()` returns the linked members that are still receiving the cluster's data. `hash_seed()` returns
         the record that an admitted host gets with its bundle, and `inventory()` what an invited host compares its data
         with.
         """
         self._hash_seed = hash_seed
         self._inventory = inventory
-        self._linked = linked
+        self._quorum = quorum or self._everyone
         self._catching_up = catching_up
         self._form = form
         self._host = host
@@ -181,7 +182,8 @@ class Admission:
             view, (admitting, chain) = read_with(self._host, lambda tables: (tables.generation(number), tables.links()))
             if view.facts is None or node_id not in view.live():
                 if admitting is not None and admitting.phase == "aborted":
-                    raise self._abort_refusal(view, admitting)
+                    text = f"generation {number} was aborted: {admitting.reason}"
+                    raise try_again("aborted", text, remedy="try again with the same token or request")
                 raise rejected(Removed.code, "this node was removed before it received its certificate")
             # The newest certificate is preferred. The node needs both roots, since members may still present either.
             minted = view.minted_generations()
@@ -204,19 +206,24 @@ class Admission:
                 last_text = text
         raise Unavailable(f"generation {number} was not issued within {seconds:g} s", remedy="try again")
 
-    def _abort_refusal(self, view: ClusterView, generation: Generation) -> TryAgain:
-        """Return the refusal for a new host whose generation was aborted. It names the voters that are down."""
-        text = f"generation {generation.number} was aborted: {generation.reason}"
-        step = "take the step that raftcluster status shows on a member"
-        up = view.live() if self._linked is None else self._linked()
-        missing = refusal_for_missing_voters(view, self._host.name, lambda node_id: node_id not in up)
-        if missing is not None:
-            text, step = f"{text}; {missing.message}", missing.remedy
-        return try_again("aborted", text, remedy=f"{step}; then join again with the same token and directory")
-
-    def begin(
-        self, command: Value, progress: Progress = lambda text: None, prepare: Callable[[], None] = lambda: None
+    def admit(
+        self,
+        joiner: list[Value],
+        author: str,
+        origin: str,
+        reason: str,
+        progress: Progress = lambda text: None,
+        *,
+        is_rejoining: bool = False,
     ) -> int:
+        """Admit a host that has a token, and return the number of its generation.
+
+        `joiner` is the argument of the command `begin`. `author`, `origin` and `reason` go into the audit trail.
+        """
+        command = attributed(["begin", str(uuid.uuid4()), joiner], author, origin, reason)
+        return self._begin(command, progress, lambda: self._prepare_generation(joiner, author, is_rejoining))
+
+    def _begin(self, command: Value, progress: Progress, prepare: Callable[[], None]) -> int:
         """Propose a command that admits a host, and return the number of its generation.
 
         Retries while another generation is in progress or there is no leader. `prepare` is called before each attempt.
@@ -267,10 +274,11 @@ class Admission:
         own_address = self._try_addresses(asked, stream)
         fields = ("node", "name", "host", "port", "product", "schema", "realm", "token")
         joiner = [*(asked[name] for name in fields), request_hash(asked["request"]), asked["request"]]
-        command = ["begin", str(uuid.uuid4()), joiner]
-        command = attributed(command, asked["name"], peer_host(stream), asked.get("reason", ""))
+        origin, reason = peer_host(stream), asked.get("reason", "")
         try:
-            number = self.begin(command, _progress(stream), lambda: self._prepare_generation(asked))
+            number = self.admit(
+                joiner, asked["name"], origin, reason, _progress(stream), is_rejoining="former" in asked
+            )
         except (Rejected, TryAgain) as error:
             # The name belongs to another node id, so this host may be that member without its data.
             namesake = self._host.query("cluster", ClusterView.read).named(asked["name"])
@@ -371,49 +379,26 @@ class Admission:
             self._wait(self._changes, limits.RESEND_SECONDS)
         raise try_again("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
 
-    def _prepare_generation(self, asked: dict[str, Any]) -> None:
-        """Start the joiner's generation ahead of `begin`, if the joiner is rejoining or a learner is down.
-
-        A generation that `begin` starts would be aborted if a member did not respond. The generation started here
-        leaves out the learners that are down, which are readmitted when they start. If the joiner is a rejoining
-        member, all members that are down are left out, because they may have to rejoin as well.
-
-        A voter that has no link to this node does not prevent the attempt. That voter may be linked to the leader, or
-        may return before the generation is aborted.
-        """
+    def _prepare_generation(self, joiner: list[Value], author: str, is_rejoining: bool) -> None:
+        """Start the joiner's generation ahead of `begin`, if it has to do without members (see `absent_members`)."""
+        try:
+            token = self._host.query("cluster", lambda tables, now: check_joiner(ClusterTables(tables), now, joiner))
+        except REFUSALS:  # `begin` will refuse the host, so no member must be left out for its sake.
+            return
+        if token.used_by is not None:
+            return
+        quorum = self._quorum()
         view = self._host.query("cluster", ClusterView.read)
-        token = self._invitation(asked["token"])
-        if token is None or token.used_by is not None or token.revoked or token.expires <= view.time:
-            return
-        is_rejoining = "former" in asked
-        absent = self._absent_learners(view)
-        if not is_rejoining and not absent:
-            return
-        if view.pending is not None:
-            if view.pending.phase == "collect":
-                return
-            raise busy(view.pending)  # It might end just before `begin` is applied.
-        if is_rejoining:
-            # With `patient` off, members that miss the deadline are excluded instead of aborting the generation.
-            excluded = []
-            patient = False
-            reason = REJOIN_REASON
-        else:
-            starting = [learner.name for learner in absent if view.time - learner.joined_at < COLLECT_TIMEOUT_MS]
-            if starting:
-                # This error code makes `begin` wait and retry.
-                raise try_again("generation-under-way", f"{', '.join(starting)} has just joined, and may be starting")
-            excluded = [learner.node_id for learner in absent]
-            patient = True
-            reason = ABSENT_REASON
-        rotate = ["rotate", str(uuid.uuid4()), excluded, patient]
-        self._host.propose("cluster", attributed(rotate, asked["name"], self._host.name, reason))
+        if rotation := rotation_for_join(view, quorum, self._catching_up, is_rejoining=is_rejoining):
+            reason = REJOIN_REASON if is_rejoining else ABSENT_REASON
+            command = attributed(["rotate", str(uuid.uuid4()), *rotation], author, self._host.name, reason)
+            # A retry may not need this command, so it must not use up a request id of the caller's `once` block.
+            self._host.propose("cluster", command, id=uuid.uuid4().bytes)
 
-    def _absent_learners(self, view: ClusterView) -> list[Member]:
-        """Return the learners that a generation would wait for, and that have no link with this node."""
-        up = view.live() if self._linked is None else self._linked()
-        current = [member for member in view.live().values() if member.generation and not member.asleep_since]
-        return [member for member in current if member.role == "learner" and member.node_id not in up]
+    def _everyone(self) -> Quorum:
+        """Return a quorum in which all members are up."""
+        members = frozenset(self._host.query("cluster", ClusterView.read).live())
+        return Quorum(members, members)
 
     def _invitation(self, token_id: str) -> Invitation | None:
         if not token_id.isalnum():
@@ -502,10 +487,10 @@ class Admission:
 
     def _check_endorsers(self, view: ClusterView, returning: Member) -> None:
         """Raise `TryAgain` if too few voters are up to endorse a generation for `returning`."""
-        if self._linked is None or view.head is None:
+        if view.head is None:
             return
         endorsers = view.chain_voters()
-        up = [*self._linked(), returning.node_id]
+        up = [*self._quorum().up, returning.node_id]
         if not is_endorsed(endorsers, up):
             missing = " and ".join(sorted(view.members[node_id].name for node_id in endorsers if node_id not in up))
             raise try_again(
@@ -538,7 +523,7 @@ class Admission:
         else:
             command = ["return", str(uuid.uuid4()), node_id, accepted_pins[-1], request]
             command = attributed(command, member.name, peer_host(stream), READMISSION_REASON)
-            number = self.begin(command, _progress(stream), lambda: self._check_can_readmit(member))
+            number = self._begin(command, _progress(stream), lambda: self._check_can_readmit(member))
         self._send_bundle(stream, node_id, number, {*proven, request_fingerprint(request)})
         log.info("%s (%s) was readmitted from %s, generation %d", member.name, node_id, stream.address, number)
 

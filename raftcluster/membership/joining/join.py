@@ -213,7 +213,7 @@ def join(
 
     Raises:
         Rejected: The host at `address` does not belong to the token's cluster (code `fingerprint`), a member was
-            missing (`aborted`), or the clocks differ (`clock`). See `admission`, `trust.generations` and
+            late (`aborted`), or the clocks differ (`clock`). See `admission`, `trust.generations` and
             `trust.manifest_chain` (`chain-*`) for the other codes.
         Unavailable: The join failed temporarily, and a retry may succeed. If the request had already been sent, the
             error is also an `OutcomeUnknown`.

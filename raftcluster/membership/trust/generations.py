@@ -31,7 +31,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
@@ -155,8 +155,27 @@ def _genesis(
 # ---- step 1: start a generation and collect certificate requests
 
 
-def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Value]) -> Value:
+def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Any]) -> Value:
     """Admit a host that joins with a token, and return the number of the generation that will have its certificate."""
+    token = check_joiner(tables, time, joiner)
+    node_id, name, host, port, product, _, _, token_id, request_hash, request = joiner
+    if token.used_by == request_hash:
+        return _admitted_generation(tables, node_id, name, host, port)
+
+    is_observer = token_id in tables.observer_tokens()
+    number = _admit(tables, time, txid, node_id, token_id, request)
+    tables.put_invitation(replace(token, used_by=request_hash))
+    # The new member has no pin, and so no links, until the generation is minted. A learner gets its vote when it has
+    # caught up (see `changes.promotion`).
+    role: Role = "observer" if is_observer else "learner"
+    tables.put_member(Member(node_id, name, host, port, role, pins=[], generation=0, product=product, joined_at=time))
+    if is_observer:
+        tables.put_standing(node_id, request)
+    return number
+
+
+def check_joiner(tables: ClusterTables, time: int, joiner: list[Any]) -> Invitation:
+    """Return the invitation of the host that `begin` would admit. Raises `Rejected` if the host cannot be a member."""
     kinds = (str, str, str, int, str, int, str, str, bytes, bytes)
     node_id, name, host, port, product, schema, realm, token_id, request_hash, request = expect(joiner, kinds)
     check_name(name)
@@ -172,7 +191,7 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
     if token.used_by == request_hash:
         # A joiner retries its request after a crash or a lost answer. It is already admitted, so the retry succeeds
         # even if its token has since expired.
-        return _admitted_generation(tables, node_id, name, host, port)
+        return token
     check_token_usable(token, time)
 
     if tables.get(MEMBERS, node_id.encode()) is not None:
@@ -184,21 +203,11 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
         )
     tables.check_name_free(name)
     tables.check_address_free(host, port, node_id)
-    is_observer = token_id in tables.observer_tokens()
-    if is_observer:
+    if token_id in tables.observer_tokens():
         tables.check_room_for_observer(name)
     elif len(tables.live_members()) - len(tables.observers()) >= limits.VOTERS:
         raise rejected("full", f"a cluster has at most {limits.VOTERS} members", subject=name)
-
-    number = _admit(tables, time, txid, node_id, token_id, request)
-    tables.put_invitation(replace(token, used_by=request_hash))
-    # The new member has no pin, and so no links, until the generation is minted. A learner gets its vote when it has
-    # caught up (see `changes.promotion`).
-    role: Role = "observer" if is_observer else "learner"
-    tables.put_member(Member(node_id, name, host, port, role, pins=[], generation=0, product=product, joined_at=time))
-    if is_observer:
-        tables.put_standing(node_id, request)
-    return number
+    return token
 
 
 def _check_invited(tables: ClusterTables, token_id: str, name: str) -> Invitation:
