@@ -359,6 +359,10 @@ def test_host_can_join_by_exchanging_certificate_files(cluster: MembershipCluste
     assert again.request == made.request, "the same key"
     bundle = cluster.certs.export(file.read_bytes())
     assert cluster.certs.export(file.read_bytes())["generation"] == bundle["generation"], "asked again, answered again"
+    cluster.certs.wait(bundle["generation"], seconds=SECONDS)
+    cluster.certs.wait(cluster.certs.rotate(exclude=["mx4.example.org"]), seconds=SECONDS)
+    outdated, bundle = bundle, cluster.certs.export(file.read_bytes())
+    assert bundle["generation"] == outdated["generation"] + 2, "a renewal has left the host out"
     write_bundle(folder, bundle)
     other = tmp_path / "mx5"
     write_request(
@@ -371,9 +375,9 @@ def test_host_can_join_by_exchanging_certificate_files(cluster: MembershipCluste
         assert b"PRIVATE KEY" not in each.read_bytes()
     joined = import_bundle(path, folder)
     assert joined.node_id == made.node_id
-    assert joined.generation == 3
+    assert joined.generation == 5
     cluster.add(path).start()
-    eventually(settled(cluster, 3), SECONDS, "four voters")
+    eventually(settled(cluster, 5), SECONDS, "four voters")
     assert verify(path).problems == []
     with pytest.raises(StorageRefusal):
         import_bundle(path, folder)

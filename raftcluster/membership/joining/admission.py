@@ -223,6 +223,14 @@ class Admission:
         command = attributed(["begin", str(uuid.uuid4()), joiner], author, origin, reason)
         return self._begin(command, progress, lambda: self._prepare_generation(joiner, author, is_rejoining))
 
+    def renew(
+        self, member: Member, pin: bytes, request: bytes, origin: str, progress: Progress = lambda text: None
+    ) -> int:
+        """Readmit the member whose outdated key has the fingerprint `pin`, and return the number of its generation."""
+        command = ["return", str(uuid.uuid4()), member.node_id, pin, request]
+        command = attributed(command, member.name, origin, READMISSION_REASON)
+        return self._begin(command, progress, lambda: self._check_can_readmit(member))
+
     def _begin(self, command: Value, progress: Progress, prepare: Callable[[], None]) -> int:
         """Propose a command that admits a host, and return the number of its generation.
 
@@ -521,9 +529,7 @@ class Admission:
             # One of the member's keys already has a certificate, so the member only has to fetch it.
             number = certifying[-1].number
         else:
-            command = ["return", str(uuid.uuid4()), node_id, accepted_pins[-1], request]
-            command = attributed(command, member.name, peer_host(stream), READMISSION_REASON)
-            number = self._begin(command, _progress(stream), lambda: self._check_can_readmit(member))
+            number = self.renew(member, accepted_pins[-1], request, peer_host(stream), _progress(stream))
         self._send_bundle(stream, node_id, number, {*proven, request_fingerprint(request)})
         log.info("%s (%s) was readmitted from %s, generation %d", member.name, node_id, stream.address, number)
 
