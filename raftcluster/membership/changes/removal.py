@@ -369,7 +369,11 @@ def decide(view: ClusterView, local: NodeState, *, is_paused: bool) -> list[Acti
 
 
 def _is_kept_in_vain(view: ClusterView, local: NodeState) -> bool:
-    """Return True if a generation with the leaving member has failed or is stuck, and the others may do without it."""
+    """Return True if a generation with the leaving member has failed or is stuck, and the others may do without it.
+
+    A linked member may be hung. The signs are a failed renewal, a new root that it does not trust in time, and a stuck
+    `switch` phase. If it is kept all the same, the renewal is repeated after the usual pause.
+    """
     if not is_endorsed(view.chain_voters(), _others_up(view, local)):
         return False  # If the missing voters are lost, only this member can spare the cluster a recovery.
     pending = view.pending
