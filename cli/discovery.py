@@ -112,7 +112,8 @@ def host_options[F: Callable[..., Any]](command: F, prompt: Callable[[], Sequenc
             "files",
             type=click.File("rb"),
             multiple=True,
-            help="File with one or more hosts per line; - is standard input. Repeatable.",
+            help="File with one or more hosts per line, or a sheet with the column `host`, and optionally `port` and "
+            "`user`; - is standard input. Repeatable.",
         ),
         click.option("--autodetect", is_flag=True, help="Add the hosts that `discover` finds, after confirmation."),
         click.option("--yes", is_flag=True, help="Do not ask for confirmation of discovered hosts."),
@@ -251,4 +252,4 @@ def _is_confirmed(found: raftcluster.Survey) -> bool:
 def _host_list(file: IO[bytes]) -> tuple[str, str]:
     """Return the text and the name of a file that lists hosts."""
     name = getattr(file, "name", "<stdin>")
-    return to_text(read_limited(file, HOST_LIST_BYTES, "give host names"), name), name
+    return to_text(read_limited(file, HOST_LIST_BYTES, "give host names"), name, "replace"), name

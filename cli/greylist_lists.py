@@ -174,7 +174,7 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
     "--about",
     type=click.Choice(["client", "sender", "recipient"], case_sensitive=False),
     help="Whether the lines name clients, senders or recipients.",
-    show_default="inferred from the file name, else client",
+    show_default="inferred from the file's name or header, else client",
 )
 @click.option(
     "--effect", type=_EFFECT, help="Effect of lines without an action.", show_default="allow; for recipients opt-out"
@@ -187,8 +187,9 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
 def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> None:
     """Import entries from files.
 
-    Each FILE is a postgrey or sqlgrey list, a list of networks, or a Postfix table. Each file is imported as a single
-    change on all nodes. A file is limited to 32 MiB, a million lines and 250,000 entries.
+    Each FILE is a postgrey or sqlgrey list, a list of networks, a Postfix table, or a sheet whose header names the
+    column `pattern`, and optionally `action` and `comment`. Each file is imported as a single change on all nodes. A
+    file is limited to 32 MiB, a million lines and 250,000 entries.
 
     Shows each line that is not imported, with the reason, and then exits with 12. Also shows lines that match different
     mail here than in the program they come from. With --json, prints one line per file.
@@ -205,7 +206,7 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
         except raftcluster.Incomplete as error:  # The other files are still imported.
             report = error.result
             incomplete.add(path)
-        output.result(report, partial(_show_import, how["dry_run"]))
+        output.result(report, partial(_show_import, how["dry_run"], sync or watch))
 
     imported = {path: _file_signature(path) for path in paths}
     for path in paths:
@@ -217,7 +218,7 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
         click.get_current_context().exit(raftcluster.Incomplete.exit_code)
 
 
-def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
+def _show_import(dry_run: bool, sync: bool, report: dict[str, Any]) -> None:
     counts = ", ".join(f"{report[what]} {what}" for what in ("added", "changed", "removed"))
     skipped = report["skipped"]
     output.echo(f"{report['name']}: {report['taken']} {report['about']} entries ({counts}), {len(skipped)} skipped")
@@ -232,7 +233,9 @@ def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
         output.echo(output.text(f"  removed: {each['effect']} {each['kind']} {each['pattern']}"))
     if report["removed"] > _SKIPPED_LINES:
         output.echo(f"  and {report['removed'] - _SKIPPED_LINES} more; --json shows all")
-    if report["kept"]:
+    if report["kept"] and sync:
+        output.echo(f"  kept, because a skipped line may stand for them: {report['kept']}; correct or delete it")
+    elif report["kept"]:
         output.echo(f"  kept, although no longer in the file: {report['kept']}; --sync removes them")
         output.echo("  they may come from another host's file of this name; --sync --dry-run lists them")
     if dry_run:

@@ -12,7 +12,7 @@ from typing import Any
 from raftcluster.assembly.client import Client
 from raftcluster.codec import Value
 from raftcluster.config.rules import canonical, override
-from raftcluster.mail.greylist.lists.patterns import to_ascii, to_pattern
+from raftcluster.mail.greylist.lists.patterns import to_key, to_pattern
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.settings.texts import to_stored
 
@@ -84,12 +84,12 @@ def _entries(
 
     Each pattern is spelled as the caller gave it.
     """
-    given = {to_ascii(to_pattern(kind, each)): each for each in patterns}
+    given = {to_key(to_pattern(kind, each)): each for each in patterns}
     page = client.greylist.lists.show(consistency="linearizable")
     while True:
         for entry in page["entries"]:
             is_alike = (entry["effect"], entry["kind"], entry["expired"]) == (effect, kind, False)
-            if is_alike and (pattern := given.get(to_ascii(entry["pattern"]))):
+            if is_alike and (pattern := given.get(to_key(entry["pattern"]))):
                 yield pattern, entry
         if not page["next"]:
             return

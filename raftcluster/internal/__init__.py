@@ -4,6 +4,7 @@
     limits         the limits of the core
     arguments      validation of the public API's arguments
     text_files     decoding of the files that users supply
+    sheets         the reader of CSV files with a header
     lazy           imports on first use
     utf8           truncation of text to a size in bytes
     machines/      helpers for state machines

@@ -7,14 +7,19 @@ would silently change letters.
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Literal
+from typing import Final, Literal
 
 from raftcluster.errors import Rejected
 
-Errors = Literal["strict", "surrogateescape"]
-"""`surrogateescape` is for data that nobody can save again, such as a database with the bytes that senders chose."""
+Errors = Literal["strict", "replace", "surrogateescape"]
+"""`replace` is for a file whose comments may have any bytes. Its reader refuses an entry that has `REPLACEMENT`.
+
+`surrogateescape` is for data that nobody can save again, such as a database with the bytes that senders chose.
+"""
+REPLACEMENT: Final = "\ufffd"
 
 
 def to_text(content: bytes, name: str, errors: Errors = "strict", *, is_verbatim: bool = False) -> str:
@@ -30,8 +35,8 @@ def decode(
     Args:
         blocks: The content of the file.
         name: The name of the file, for the error.
-        errors: `strict` rejects invalid bytes, and also NUL, which is what UTF-16 without a mark decodes to.
-        is_verbatim: Keep the line endings. Otherwise, lines end with LF, and `strict` text has no byte order marks.
+        errors: What becomes of invalid bytes. Only `surrogateescape` keeps NUL, which UTF-16 without a mark is full of.
+        is_verbatim: Keep the line endings. Otherwise, lines end with LF, and only `surrogateescape` keeps marks.
 
     Raises:
         Rejected: The file is not text. All text before the fault has been yielded, so read to the end before storing.
@@ -48,9 +53,9 @@ def decode(
         except UnicodeDecodeError as error:
             text = error.object[: error.start].decode(error.encoding, errors)
             is_valid = False
-        if errors == "strict" and not is_verbatim:
+        if errors != "surrogateescape" and not is_verbatim:
             text = text.replace("\ufeff", "")  # Each of several concatenated files may begin with a mark.
-        if errors == "strict" and "\0" in text:
+        if errors != "surrogateescape" and "\0" in text:
             text = text.partition("\0")[0]
             is_valid = False
         normal = newlines.decode(text, final=not (block and is_valid))
@@ -58,6 +63,14 @@ def decode(
         line += normal.count("\n")
         if not is_valid:
             raise not_text(name, line)
+
+
+def to_commented_text(content: bytes, name: str) -> str:
+    """Return the text of a file in which `#` begins a comment. Only comments may have invalid bytes."""
+    text = to_text(content, name, "replace")
+    if found := re.search(f"^[^#\n]*{REPLACEMENT}", text, re.MULTILINE):
+        raise not_text(name, text.count("\n", 0, found.start()) + 1)
+    return text
 
 
 def not_text(name: str, line: int) -> Rejected:

@@ -128,8 +128,10 @@ def test_valid_encodings_give_the_result_of_plain_utf8(site: Site, name: str) ->
 def test_invalid_line_is_named_and_nothing_is_stored(site: Site, name: str) -> None:
     reader = READERS[name]
     random = Random(name)
-    lines = [reader.line.format(n=number) for number in range(reader.lines)]
-    cases = [(1, "\n".join(lines).encode(each)) for each in ("cp1250", "utf-16-le", "utf-16-be", "utf-32")]
+    # In a comment, invalid bytes are harmless.
+    lines = [reader.line.partition(" #")[0].format(n=number) for number in range(reader.lines)]
+    text = "\n".join([f"{lines[0]}ł", *lines[1:]])
+    cases = [(1, text.encode(each)) for each in ("cp1250", "utf-16-le", "utf-16-be", "utf-32")]
     for number in (1, random.randrange(2, len(lines)), len(lines)):
         damaged = lines.copy()
         damaged[number - 1] += random.choice("\0\udc00")

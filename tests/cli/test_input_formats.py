@@ -238,4 +238,5 @@ def test_pasted_list_entries_are_normalized_on_add_and_remove(service: Service) 
     }
     assert [run(service, "greylist", "lists", "remove", "allow", *each).exit_code for each in typed] == [0] * 3
     assert entries() == set()
-    assert "write a network" in run(service, "greylist", "lists", "add", "allow", "client-name", "192.0.2.7").stderr
+    refused = run(service, "greylist", "lists", "add", "allow", "client-name", "192.0.2.7")
+    assert (refused.exit_code, "write the client 192.0.2.7/32" in refused.stderr) == (4, True)

@@ -35,11 +35,17 @@ _USELESS_KEYS: Final = (
     (r"^!?/.+/[a-zA-Z]*$", "is a pattern", "put patterns into a file that ends in .pcre or .regexp"),
     (r"^\[?[\da-fA-F]*[.:][\da-fA-F.:]*\]?/\d+$", "is a network", "put networks into a file that ends in .cidr"),
     (r"^\*.|[@.]\*", "has a wildcard", "write the domain alone, or use a file that ends in .pcre or .regexp"),
+    (r"^(?:\d+\.){1,3}[xX](?:\.[xX])*$|^(?:\d+\.){2,3}[xX.]+$", "has a wildcard", "write only the numbers before it"),
+    (
+        r"^\d+(?:\.\d+){3}-[\d.]+$|^(?:[\da-fA-F]*:){2,}[\da-fA-F]*-[\da-fA-F:]+$",
+        "is a range",
+        "put its networks into a file that ends in .cidr",
+    ),
     (r"^(?:\d+\.){1,3}$", "ends with a dot", "remove the dot"),
 )
 """Keys that Postfix never looks up, as rows of (pattern, what is wrong, remedy)."""
 _USELESS_KEY: Final = re.compile("|".join(f"({pattern})" for pattern, _, _ in _USELESS_KEYS))
-_PLAIN_KEY: Final = re.compile(r"[\w@.+=-]*\w", re.ASCII)
+_PLAIN_KEY: Final = re.compile(r"(?![\d.]++[xX-])[\w@.+=-]*\w", re.ASCII)
 """Matches an ordinary key. Nearly all keys have this form, which is much quicker to test than `_USELESS_KEY`."""
 
 

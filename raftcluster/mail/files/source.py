@@ -7,7 +7,7 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.text_files import to_text
+from raftcluster.internal.text_files import REPLACEMENT, not_text, to_text
 from raftcluster.mail.files import limits
 from raftcluster.mail.files.content import clean, with_line_feeds
 from raftcluster.mail.files.entries import count_entries, find_doubts, read_keys, without_duplicates
@@ -20,6 +20,7 @@ Replacing fewer keys is an ordinary edit, even if they are all the keys that the
 
 _INSIDE_LINE: Final = re.compile(r"(?<=[^\r\n])\ufeff|\r(?=[^\r\n])")
 """Matches a byte order mark or a CR in the middle of a line. The stored text has neither."""
+_COMMENT: Final = re.compile(r"(?<![^\r\n])[\ufeff \t]*#[^\r\n]*")
 
 
 def prepare(name: str, content: bytes, *, force: bool = False, saved_as: str = "") -> str:
@@ -34,7 +35,11 @@ def prepare(name: str, content: bytes, *, force: bool = False, saved_as: str = "
     Raises:
         Rejected: The content is not text, is too large, or needs `force`.
     """
-    text = to_text(content, saved_as or name, is_verbatim=True)
+    text = to_text(content, saved_as or name, "replace", is_verbatim=True)
+    if REPLACEMENT in text:  # Postfix accepts any bytes in a comment, but hosts write only UTF-8.
+        text = _COMMENT.sub(lambda comment: comment[0].replace(REPLACEMENT, "?"), text)
+        if REPLACEMENT in text and REPLACEMENT.encode() not in content:  # `clean` refuses one that was saved.
+            raise not_text(saved_as or name, with_line_feeds(text.partition(REPLACEMENT)[0]).count("\n") + 1)
     if name.endswith((".pcre", ".regexp")) and not force:
         _check_patterns(name, text)
     text = clean(name, with_line_feeds(text))

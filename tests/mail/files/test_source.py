@@ -33,6 +33,10 @@ FIRST = {"table": "ann@example.org OK\n", "cidr": "192.0.2.0/24 OK\n", "pcre": "
         ("table", "198.51.100.0/24 OK", "is a network"),
         ("table", "*.example.net OK", "wildcard"),
         ("table", "198.51.100.* OK", "wildcard"),
+        ("table", "192.0.2.x OK", "wildcard"),
+        ("table", "10.X.X.X OK", "wildcard"),
+        ("table", "192.0.2.0-192.0.2.9 OK", "is a range"),
+        ("table", "2001:db8::1-2001:db8::9 OK", "is a range"),
         ("table", "198.51.100. OK", "ends with a dot"),
         ("table", "info@example.org ben@example.org # sales", "comment"),
     ],
@@ -52,6 +56,7 @@ def test_line_that_postfix_would_misread_is_rejected_with_its_line_number(ending
         ("a.table", "all@example.org\n  ann@example.org ben@example.org\n# gone\n  eve@example.org\n"),
         ("a.table", "spam.example REJECT please ask\n  postmaster@example.org for help\n"),
         ("a.table", "partner.example secure\n  match=mx.partner.example protocols=TLSv1.3\n"),
+        ("a.table", "1-2.example OK\n192.0.2.7-static.example OK\n163.xyz OK\n"),
         ("a.pcre", "/^Subject: (a|\n  b)/x\n  REJECT no\n"),
         ("a.txt", "*.example.org\n  198.51.100.0/24 OK\n"),
     ],
@@ -95,6 +100,14 @@ def test_utf8_and_utf16_patterns_are_accepted(encoding: str, line_end: str) -> N
 def test_replacement_character_is_rejected_because_hosts_would_not_write_it(name: str) -> None:
     with pytest.raises(Rejected, match=r"line 2: it has U\+FFFD.*write \\xEF\\xBF\\xBD"):
         prepare(name, "# note\n/a\ufffd/ REJECT\n".encode(), force=True)
+
+
+@pytest.mark.parametrize("line_end", [b"\n", b"\r\n", b"\r"])
+def test_stray_byte_is_refused_only_outside_a_comment(line_end: bytes) -> None:
+    lines = [b"a OK", b" # M\xfcller", b"b OK"]
+    assert prepare("a.table", line_end.join(lines)) == "a OK\n # M?ller\nb OK\n"
+    with pytest.raises(Rejected, match="line 4: it is not UTF-8"):
+        prepare("a.table", line_end.join([*lines, b"c REJECT # M\xfcller"]))
 
 
 def test_file_size_limit_is_measured_in_utf8_bytes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -132,8 +132,12 @@ def test_fast_network_parsing_agrees_with_ipaddress(address: IPv4Address | IPv6A
 @pytest.mark.slow
 @given(st.lists(PIECES | st.characters(codec="utf-8", exclude_characters="\n")).map("".join), st.sampled_from(ABOUT))
 def test_parser_never_silently_drops_an_entry(line: str, about: str) -> None:
-    entries, skipped = parse(line, about, "allow")
-    assert len(entries) + len(skipped) == 1 or not line[:1].isalnum()
+    try:
+        entries, skipped = parse(f"a.example\nb.example\n{line}", about, "allow")
+    except Rejected:
+        assert "\ufffd" in line
+        return
+    assert len(entries) + len(skipped) == 3 or not line[:1].isalnum()
     assert all(to_pattern(kind, pattern) == pattern for _, kind, pattern in entries)
 
 
@@ -180,22 +184,45 @@ def test_import_removes_entries_only_with_the_sync_option(host: LocalHost, lists
 @pytest.mark.parametrize(
     ("line", "remaining"),
     [
-        ("a.example ; mail.partner.example", "ab"),
-        ("a.example OK ; ann@example.org asked", "ab"),
-        ("c.example ; d.example", "b"),
-        ("a.example ; greylist ; d.example", "b"),
-        ("a.example\t554 see d.example", "b"),
-        ("a.example ; blocked ; d.example", "b"),
+        ("a.example REJCT", "ab"),
+        ("d.example a.example", "ab"),
+        ("d.example STRICT", "b"),
+        ("a.example?", "abc"),
+        (";a.example;Partner", "abc"),
+        ("a.example\t554 see c.example", "b"),
+        ("!a.example OK", "b"),
+        ("if /a/\n/b/ OK\nendif", "b"),
     ],
 )
-def test_sync_keeps_an_entry_if_only_the_rest_of_its_line_is_in_doubt(
+def test_sync_keeps_the_entries_that_an_unreadable_line_may_stand_for(
     lists: GreylistLists, file: Path, line: str, remaining: str
 ) -> None:
+    file.write_text("a.example\nb.example\nc.example")
     lists.load(file)
-    file.write_text(f"{line}\nb.example")
+    file.write_text(f"{line}\nb.example\nother.example")
     with pytest.raises(Incomplete, match="line 1") as raised:
         lists.load(file, sync=True)
-    assert (allowed(lists), raised.value.result["kept"]) == (remaining, 0)
+    assert (allowed(lists), raised.value.result["kept"]) == (remaining, len(remaining) - 1)
+
+
+def test_sync_removes_the_last_entry_once_it_is_commented_out(lists: GreylistLists, file: Path) -> None:
+    lists.load(file)
+    file.write_text("# a.example")
+    assert lists.load(file, sync=True)["removed"] == 2
+
+
+def test_stray_byte_in_a_comment_is_harmless(lists: GreylistLists, file: Path) -> None:
+    file.write_bytes("# Müller GmbH\na.example # Müller\nb.example".encode("latin-1"))
+    lists.load(file)
+    assert allowed(lists) == "ab"
+
+
+@pytest.mark.parametrize("line", [b"c.example\n", b"cc.example\n", b"192.0.2.7 OK\r\n"])
+def test_line_that_a_shell_appends_to_utf16_is_no_entry(lists: GreylistLists, file: Path, line: bytes) -> None:
+    file.write_bytes(file.read_bytes() + line)
+    with pytest.raises((Rejected, Incomplete), match="line 4"):
+        lists.load(file)
+    assert {each["pattern"] for each in lists.show()["entries"]} <= {"a.example", "b.example"}
 
 
 def test_manual_entry_overrides_an_imported_entry(lists: GreylistLists, file: Path) -> None:
@@ -219,7 +246,17 @@ def test_list_type_is_inferred_from_the_file_name(lists: GreylistLists, tmp_path
     assert lists.test("192.0.2.7", "", "postmaster@example.org")["rule"] == "opted-out"
 
 
-@pytest.mark.parametrize("content", [b"", b"<html>\n<h1>Not Found</h1>\n</html>", b"\x1f\x8b\x08\0\0\0\0\0\0\x03"])
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"",
+        b";;\n",
+        b"Domain,Action\n",
+        b";a.example;A\n;b.example;B",
+        b"<html>\n<h1>Not Found</h1>\n</html>",
+        b"\x1f\x8b\x08\0\0\0\0\0\0\x03",
+    ],
+)
 def test_syncing_from_an_invalid_file_removes_no_entries(lists: GreylistLists, file: Path, content: bytes) -> None:
     lists.load(file)
     file.write_bytes(content)
@@ -328,30 +365,3 @@ def test_pattern_that_may_not_match_as_intended_gets_a_warning(
     report = lists.load(file, about=about)
     assert report["taken"] == 1
     assert [(each["line"], why in each["why"]) for each in report["warnings"]] == ([(2, True)] if why else [])
-
-
-@pytest.mark.parametrize(
-    "row", ["{};{}", "{},{}", '"{}";"{}"', "{}; {};since May", '{},{},"a, b"', "{}\t{}", "{};{};;"]
-)
-@pytest.mark.parametrize(
-    ("action", "effects"), [("Greylist", ["greylist"]), ("allow", ["allow"]), ("OK", ["allow"]), ("REJECT", [])]
-)
-@pytest.mark.parametrize("pattern", ["bulk.example", "192.0.2.0/24"])
-def test_list_entry_action_is_read_from_the_csv_row(row, pattern, action, effects):
-    entries, skipped = parse(row.format(pattern, action), "client", "allow")
-    assert [(key[2], effect) for key, (effect, _) in entries.items()] == [(pattern, each) for each in effects]
-    assert len(skipped) == 1 - len(effects)
-
-
-@pytest.mark.parametrize("line", ["a.example;SBL123", "a.example ; SBL123", "a.example ; their retries are slow"])
-def test_free_text_after_a_semicolon_is_ignored(line):
-    entries, _ = parse(line, "client", "allow")
-    assert [effect for effect, _ in entries.values()] == ["allow"]
-
-
-def test_line_that_looks_like_a_header_row_is_named():
-    warnings = []
-    text = 'Partners\n"Domain";"Action"\na.example\nde\nunknown\n.gov\nedu OK'
-    _, skipped = parse(text, "client", "allow", warnings.append)
-    assert [(each.line, "title" in each.why) for each in warnings + skipped] == [(1, True), (2, True)]
-    assert len(skipped) == 1

@@ -18,6 +18,10 @@ MISSPELLED = [
     ("SMTP:ben@supplier.example", "ben@supplier.example"),
     ("mailto:kim@bank.example", "kim@bank.example"),
     ("mailto:kim@", "kim@bank.example"),
+    ("\u201canna@partner.example\u201d", "anna@partner.example"),
+    ("\u2018anna@partner.example\u2019", "anna@partner.example"),
+    ("o\u2019brien@partner.example", "o'brien@partner.example"),
+    ("anna@big\u2013firm.example", "anna@big-firm.example"),
 ]
 
 
@@ -57,6 +61,7 @@ def test_refusal_names_a_spelling_that_matches(host, kind, written, meant):
         ("recipient", "sales+*@a.example"),
         ("sender-domain", "smtp:a.example"),
         ("client-name", "mx?.a.example"),
+        ("client-name", "\u201ca.example\u201d"),
     ],
 )
 def test_pattern_with_a_foreign_character_is_refused(host, kind, written):
@@ -83,6 +88,49 @@ def test_unusual_but_valid_sender_is_accepted(host, address):
     assert rule_for(lists, "sender", address) == "allowed"
     (entry,) = lists.show()["entries"]
     assert list_warning("sender", entry["pattern"]) == ""
+
+
+@pytest.mark.parametrize(
+    ("written", "network"),
+    [("192.0.2.x", "192.0.2.0/24"), ("10.X.x.x", "10.0.0.0/8"), ("192.168.xxx.xxx", "192.168.0.0/16")],
+)
+def test_network_with_placeholders_is_refused_with_its_spelling(host, written, network):
+    with pytest.raises(Rejected, match=f"write the client {network}"):
+        GreylistLists(host).add("allow", "client-name", written)
+    entries, (skipped,) = parse(written, "client", "allow")
+    assert not entries
+    assert network in skipped.why
+
+
+@pytest.mark.parametrize("kind", ["sender", "recipient"])
+@pytest.mark.parametrize("is_imported", [False, True])
+@pytest.mark.parametrize(
+    ("written", "sent"),
+    [
+        ('"odd user"@example.test', "odd user@example.test"),
+        ('"odd user"@example.test', '"odd user"@example.test'),
+        (r'"a\"b"@example.test', 'a"b@example.test'),
+        ("äää@example.test", "ÄÄÄ@example.test"),
+        ("ÄÄÄ@", "äää@example.test"),
+        ("Ä@bücher.example", "ä@BÜCHER.example"),
+    ],
+)
+def test_entry_matches_the_address_as_postfix_sends_it(host, tmp_path, kind, is_imported, written, sent):
+    lists = GreylistLists(host)
+    if is_imported:
+        (tmp_path / "list").write_text(f"{written} OK", "utf-8")
+        lists.load(tmp_path / "list", about=kind, effect="allow")
+    else:
+        lists.add("allow", kind, written)
+    found = lists.test("192.0.2.7", **{"sender": "s@other.example", "recipient": "r@other.example", kind: sent})
+    assert (found["rule"], found["entries"][0]["decides"]) == ("allowed", True)
+    lists.remove("allow", kind, written.swapcase())
+    assert rule_for(lists, kind, sent) == ""
+
+
+def test_local_part_with_a_space_is_refused_with_its_quotes(host):
+    with pytest.raises(Rejected, match=r'"odd user"@example\.test'):
+        GreylistLists(host).add("opt-out", "recipient", "odd user@example.test")
 
 
 def test_stored_mistake_has_a_warning_and_can_be_removed(host):

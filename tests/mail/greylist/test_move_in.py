@@ -352,6 +352,16 @@ def test_postgrey_socket_or_port_is_read_from_its_options(site: ImportTarget, mo
         assert site.move("postgrey.txt", options, dry_run=True, restriction="NEW")["main_cf"] == [port]
 
 
+@pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-sqlite.sql", "rspamd.rdb"])
+def test_stray_byte_in_a_comment_does_not_stop_the_move(site: ImportTarget, name: str) -> None:
+    for file in ("whitelist_clients.local", "clients_fqdn_whitelist.local", "greylist-whitelist-domains.inc"):
+        site.file(file, b"# M\xfcller GmbH\npartner.example\n")
+    config = site.file("config", b"# M\xfcller GmbH\n" + CONFIGS[name].encode())
+    predecessor = Path(name).stem.partition("-")[0]
+    found = move_in(site.greylist, predecessor, RECORDED / name, config=config, dry_run=True)
+    assert (found["skipped"], [each["entries"] for each in found["lists"]]) == ([], [1])
+
+
 def test_dry_run_does_not_report_whitelists_as_copied(site: ImportTarget) -> None:
     site.file("whitelist_clients", "partner.example\n")
     assert "A move copies the whitelists" in str(site.move("postgrey.txt", dry_run=True)["notes"])

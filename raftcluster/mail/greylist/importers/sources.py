@@ -18,7 +18,8 @@ from typing import IO, Any, Final
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.text_files import Errors, decode, to_text
+from raftcluster.internal.text_files import Errors, decode, to_commented_text
+from raftcluster.mail.greylist.limits import LIST_FILES_BYTES
 
 MOVE_IN_BYTES: Final = 1_024 * MIB
 """Maximum size of a source after decompression. Enough for five million triplets in the most verbose format."""
@@ -104,17 +105,16 @@ def text_lines(file: IO[bytes], path: Path, errors: Errors) -> Iterator[str]:
 
 
 def check_text(path: Path) -> None:
-    """Raise `Rejected` if a regular file is not text. Any other fault is left to the file's reader."""
+    """Raise `Rejected` if a list in a regular file is not text. Any other fault is left to the file's reader."""
     if os.path.isfile(path):
         with suppress(OSError), path.open("rb") as file:
-            for _ in decode(iter(partial(file.read, BLOCK_BYTES), b""), str(path)):
-                pass
+            to_commented_text(file.read(LIST_FILES_BYTES), str(path))
 
 
 def read_options(path: Path) -> str:
     """Return the whole text of a configuration file. Raises `OSError` or `Rejected`."""
     with opened(path, MOVE_IN_OPTIONS_BYTES) as file:
-        return to_text(file.read(), str(path))
+        return to_commented_text(file.read(), str(path))
 
 
 @contextmanager

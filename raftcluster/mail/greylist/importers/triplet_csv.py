@@ -7,15 +7,17 @@ order of day and month that the other dates of its file show.
 
 from __future__ import annotations
 
-import csv
 import math
 import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache
+from itertools import compress
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.sheets import Sheet
+from raftcluster.internal.text_files import REPLACEMENT, not_text
 from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers.inventory import (
     ROW_ERRORS,
@@ -30,8 +32,8 @@ from raftcluster.mail.greylist.records.record_file import MAGIC
 
 _TITLES: Final = {
     "client": "client clientaddress clientip ip ipaddress ipnet relayip address network src host",
-    "sender": "sender senderaddress from mailfrom",
-    "recipient": "recipient recipientaddress receiver to rcpt rcptto",
+    "sender": "sender senderaddress senderemail from mailfrom envelopefrom",
+    "recipient": "recipient recipientaddress recipientemail receiver to rcpt rcptto envelopeto",
     "first": "first firstseen firstms created rctime",
     "last": "last lastseen lastms updated",
     "passed": "passed status state",
@@ -48,8 +50,11 @@ _DAY_AND_MONTH: Final = re.compile(r"(\d\d?)[/-](\d\d?)[/-](?=\d{4}(?!\d))")
 """Matches the start of a date that may have either the day or the month first."""
 _DAY_FIRST: Final = r"\1.\2."
 _MONTH_FIRST: Final = r"\2.\1."
+_ADDRESSES: Final = ("sender", "recipient")
 _TIMES: Final = ("first", "last")
-_REMEDY: Final = "specify a file with the columns client, sender, recipient, and optionally first, last, passed"
+_REMEDY: Final = (
+    "specify a file whose header names the columns client, sender, recipient, and optionally first, last, passed"
+)
 
 
 def read(sources: list[str], config: Path | None, progress: Callable[[str], None]) -> Inventory:
@@ -59,38 +64,30 @@ def read(sources: list[str], config: Path | None, progress: Callable[[str], None
     found = Inventory(sources=sources)
     for source in sources:
         with opened(Path(source)) as file:
-            _read_lines(source, counted(text_lines(file, Path(source), "strict"), progress, "lines read"), found)
+            _read_lines(source, counted(text_lines(file, Path(source), "replace"), progress, "lines read"), found)
     if found.skipped and not found.triplets:
         raise Rejected("{what}: {why}".format(**found.skipped[0]), subject="source", remedy=_REMEDY)
     return found
 
 
 def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
-    """Add the triplets of one file. Its header or its first triplet determines the delimiter and the columns."""
-    columns: list[str] = []
-    delimiter = ""
-    skipped = len(found.skipped)
+    """Add the triplets of one file. Without a header, its columns are in the order of `_TITLES`."""
+    sheet = Sheet(lines, source, _TITLES, ["client", *_ADDRESSES], _is_client, default_separator=" ")
+    if any(MAGIC in line for _, line in sheet.top):
+        raise Rejected(f"{source} is a raftcluster export", subject=source, remedy="use `greylist import` to read it")
+    if titles := sum(number < sheet.header_line for number, _ in sheet.top):
+        found.notes.append(f"{source}: lines above the header were ignored: {titles}.")
+    if sheet.ignored_titles:
+        found.notes.append(f"{source}: these columns were ignored: {', '.join(sheet.ignored_titles):.300}.")
+    sheet.columns = sheet.columns or list(_TITLES)
     has_more = False
     orders: set[str] = set()
     ambiguous: dict[int, dict[str, str]] = {}
-    for number, line in enumerate(lines, 1):
-        if not line.strip(" \t,;\n") or line.lstrip().startswith(("#", "sep=")):
-            continue
-        if not columns:
-            if MAGIC in line:
-                remedy = "use `greylist import` to read it"
-                raise Rejected(f"{source} is a raftcluster export", subject=source, remedy=remedy)
-            delimiter = max((sign for sign in ",;\t|" if sign in line), key=line.count, default=" ")
+    for number, _, cells in sheet.rows():
+        if REPLACEMENT in "".join(compress(cells, sheet.columns)):
+            raise not_text(source, number)
         try:
-            cells = [cell.strip() for cell in next(csv.reader([line], delimiter=delimiter, skipinitialspace=True))]
-            if not columns and (columns := _header(cells, delimiter)):
-                if titles := len(found.skipped) - skipped:
-                    del found.skipped[skipped:]
-                    found.notes.append(f"{source}: lines above the header were ignored: {titles}.")
-                if others := [cell or "(no title)" for cell, name in zip(cells, columns, strict=True) if not name]:
-                    found.notes.append(f"{source}: these columns were ignored: {', '.join(others):.300}.")
-                continue
-            row = dict(zip(columns or _TITLES, cells, strict=False))
+            row = sheet.by_column(cells)
             readings = [_possible_orders(row.get(name, "")) for name in _TIMES]
             if any(len(each) > 1 for each in readings):
                 _triplet(_with_order(row, _DAY_FIRST))  # Any other fault is reported now.
@@ -98,9 +95,8 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
             else:
                 found.triplets.append(_triplet(row))
             orders.update(each[0] for each in readings if len(each) == 1)
-            columns = columns or list(_TITLES)
-            has_more = has_more or any(cells[len(columns) :])
-        except (*ROW_ERRORS, csv.Error) as error:
+            has_more = has_more or any(cells[len(sheet.columns) :])
+        except ROW_ERRORS as error:
             found.skip_row(f"{source} line {number}", error)
             if found.unnamed and not found.triplets and not ambiguous:
                 return
@@ -110,9 +106,7 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
         except ROW_ERRORS as error:
             found.skip_row(f"{source} line {number}", error)
     if has_more:
-        found.notes.append(
-            f"{source}: cells after column {len(columns)} were ignored; a header line names the columns."
-        )
+        found.notes.append(f"{source}: cells after column {len(_TITLES)} were ignored; a header names the columns.")
 
 
 def _possible_orders(time: str) -> list[str]:
@@ -129,24 +123,9 @@ def _with_order(row: dict[str, str], order: str) -> dict[str, str]:
     return row | {name: _DAY_AND_MONTH.sub(order, row[name], count=1) for name in names}
 
 
-def _header(cells: list[str], delimiter: str) -> list[str]:
-    """Return the column name for each cell of a header line, or [] if the line is not a header.
-
-    The name is empty for a cell that is not recognized.
-    """
-    titles = [re.sub("[ _-]", "", cell.lower()) for cell in cells]
-    columns = [""] * len(cells)
-    for column, known in _TITLES.items():
-        if title := next((each for each in known.split() if each in titles), None):
-            columns[titles.index(title)] = column
-    # A title above the table may contain two such words by chance, such as `from` and `host`.
-    least = 3 if delimiter == " " else 2
-    return columns if sum(map(bool, columns)) >= least else []
-
-
 def _triplet(row: dict[str, str]) -> tuple[str, bytes, bytes, TripletHistory]:
     client = _client(row["client"])
-    sender, recipient = (row[name].removeprefix("<").removesuffix(">").encode() for name in ("sender", "recipient"))
+    sender, recipient = _address(row["sender"]), _address(row["recipient"])
     answer = row.get("passed", "").lower()
     passed = int(answer) > 0 if answer.isdecimal() else _PASSED.get(answer)
     if passed is None:
@@ -154,6 +133,19 @@ def _triplet(row: dict[str, str]) -> tuple[str, bytes, bytes, TripletHistory]:
     last = to_time(row["last"]) if row.get("last") else math.inf  # A time in the future counts as now.
     first = last if row.get("first", "") in ("", "0") else to_time(row["first"])
     return client, sender, recipient, (first, last, passed)
+
+
+def _address(cell: str) -> bytes:
+    """Return the address in a cell, which may be written as `<address>` or `Name <address>`."""
+    return (cell[:-1].rpartition("<")[2] if cell.endswith(">") else cell).encode()
+
+
+def _is_client(word: str) -> bool:
+    try:
+        _client(word)
+    except ROW_ERRORS:
+        return False
+    return True
 
 
 @lru_cache(maxsize=4_096)

@@ -8,7 +8,7 @@ from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.desk_entries import desk_networks
 from raftcluster.mail.greylist.lists.expressions import is_match
 from raftcluster.mail.greylist.lists.index import Ruling
-from raftcluster.mail.greylist.lists.patterns import covering_addresses, to_ascii
+from raftcluster.mail.greylist.lists.patterns import covering_addresses, to_ascii, to_key, without_quotes
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
 from raftcluster.mail.greylist.reasons import NOT_OPTED_IN
 
@@ -54,7 +54,7 @@ def _precedence(entry: ListEntry, ruling: Ruling) -> str:
         if first is None or entry.list == "opt":
             return "a more specific entry lets the other rules decide"
         return f"{_named(first)} takes precedence over allow and greylist"
-    if (first.kind, to_ascii(first.pattern)) == (entry.kind, to_ascii(entry.pattern)):
+    if (first.kind, to_key(first.pattern)) == (entry.kind, to_key(entry.pattern)):
         return f"{_named(first)} {f'of {first.file}' if first.file else 'was added individually, and'} takes its place"
     if _part(first) == _part(entry) and not (rules.is_expression(first.pattern) and rules.is_expression(entry.pattern)):
         return f"{_named(first)} is more specific"
@@ -75,7 +75,7 @@ def _mismatch(entry: ListEntry, query: ListQuery, delimiters: str) -> str:
     if entry.kind == rules.CLIENT:
         return _client_mismatch(entry.pattern, query.client)
     part = _part(entry)
-    pattern = to_ascii(entry.pattern)
+    pattern = to_key(entry.pattern)
     if part == rules.CLIENT_NAME:
         name = to_ascii(query.name)
         if rules.is_expression(pattern):
@@ -85,9 +85,10 @@ def _mismatch(entry: ListEntry, query: ListQuery, delimiters: str) -> str:
     address = query.sender if part == rules.SENDER else query.recipient
     if entry.kind != part:
         return _domain_mismatch(pattern, to_ascii(rules.domain_of(address)), f"the {part} has no domain")
-    text = to_ascii(address.decode("utf-8", "replace"))
+    text = to_key(address.decode("utf-8", "replace"))
     covering = covering_addresses(text, delimiters if part == rules.RECIPIENT else "")
-    matches = is_match(pattern, text or "<>") if rules.is_expression(pattern) else pattern in covering
+    is_covered = pattern in covering or without_quotes(pattern) in covering
+    matches = is_match(pattern, text or "<>") if rules.is_expression(pattern) else is_covered
     return "" if matches else f"the {part} is {text or '<>'}"
 
 

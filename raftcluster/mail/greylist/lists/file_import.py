@@ -26,7 +26,14 @@ from raftcluster.internal.text_files import to_text
 from raftcluster.internal.throttling.upload_pace import UploadPace
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
-from raftcluster.mail.greylist.lists.file_syntax import ABOUT, Entries, SkippedLine, guess_about, parse
+from raftcluster.mail.greylist.lists.file_syntax import (
+    ABOUT,
+    Entries,
+    SkippedLine,
+    guess_about,
+    parse,
+    possible_patterns,
+)
 from raftcluster.mail.greylist.lists.file_tables import LIST_FILE_PARTS, FilePart, check_name
 from raftcluster.mail.greylist.lists.machine import CHANGE_ENTRIES
 
@@ -56,16 +63,17 @@ def load(
     author: str = "",
     reason: str = "",
 ) -> dict[str, Value]:
-    """Import a postgrey or sqlgrey list, a list of networks or a Postfix table, as one change on all nodes.
+    """Import a postgrey or sqlgrey list, a list of networks, a Postfix table or a sheet, as one change on all nodes.
 
     Args:
         path: The file to read.
         about: What the patterns are matched against: `client`, `sender` or `recipient`. By default this is inferred
-            from the file's name, and is `client` if the name gives no hint.
+            from the file's name or header, and is `client` if they give no hint.
         effect: The effect of lines without an action. The default is `allow`, or `opt-out` for recipients.
         name: The name under which the entries are stored. The default is the name of the file.
         sync: If true, entries from an earlier import under this name that are no longer in the file are removed,
-            including those from another host's file. Otherwise they are kept.
+            including those from another host's file. Otherwise they are kept, as are those that an unreadable
+            line may stand for.
         dry_run: If true, compute the result without changing anything.
         author, reason: Who makes the change, and why.
 
@@ -79,9 +87,9 @@ def load(
     Raises:
         Incomplete: Lines were skipped, and this is no dry run. The others were imported. The error's `result` is the
             dictionary above.
-        Rejected: An argument is invalid, the file is unreadable or too large, all of its lines are skipped, `about`
-            cannot be inferred, `sync` would replace entries with an empty file, the lists have no capacity left, or
-            another import has changed the file in the meantime.
+        Rejected: An argument is invalid, the file is unreadable, too large or an ambiguous sheet, all of its lines are
+            skipped, `about` cannot be inferred, `sync` would replace entries with an empty file, the lists have no
+            capacity left, or another import has changed the file in the meantime.
     """
     path = Path(path)
     name = path.name if name is None else name
@@ -94,16 +102,18 @@ def load(
     effect = effect or (rules.OPT_OUT if about == rules.RECIPIENT else rules.ALLOW)
     rules.check_effect(effect, about)
     warnings: list[SkippedLine] = []
-    doubtful: set[tuple[tuple[str, str, str], str]] = set()
-    taken, skipped = parse(text, about, effect, warnings.append, doubtful.add)
+    unread: list[tuple[str, str]] = []
+    taken, skipped = parse(text, about, effect, warnings.append, unread.append, str(path))
     if skipped and not taken:
         raise Rejected(f"{path} has no valid entries; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
-    if sync and before and not text.strip():  # A failed download leaves an empty file.
+    # A failed download or export leaves no entries. A file with a comment may have been emptied on purpose.
+    if sync and before and not taken and "#" not in text:
         command = shlex.join(["greylist", "lists", "drop", name])
         raise Rejected(f"{path} is empty", subject=str(path), remedy=f"to remove its entries: {command}")
-    # The file still has these entries, so a comment that looks like a further pattern must not remove them.
-    listed = {key: before[key] for key, meant in doubtful if key in before and before[key][0] == meant} | taken
-    after = listed if sync else before | taken
+    kept = before
+    if sync and before and (possible := possible_patterns(unread, about)) is not None:
+        kept = {key: entry for key, entry in before.items() if key[1:] in possible}
+    after = kept | taken
     removed, added = _difference(before, after)
     if dry_run or not (removed or added):
         revision = self.revision()
@@ -121,7 +131,7 @@ def load(
         "removed_entries": [
             {"effect": effect, "kind": kind, "pattern": pattern} for (_, kind, pattern), (effect, _) in removed.items()
         ],
-        "kept": len(after) - len(listed),
+        "kept": len(after) - len(taken),
         "revision": revision,
         "skipped": [each._asdict() for each in skipped],
         "warnings": [each._asdict() for each in warnings],
@@ -234,4 +244,4 @@ def _read(path: Path) -> str:
         raise Rejected(f"{path} cannot be read: {error.strerror}", subject=str(path)) from None
     if max(content.count(b"\n"), content.count(b"\r")) > LIST_FILE_LINES:
         raise Rejected(f"{path} has more than {LIST_FILE_LINES} lines", subject=str(path), remedy="shorten it")
-    return to_text(content, str(path))
+    return to_text(content, str(path), "replace")

@@ -5,27 +5,32 @@ tables, all with one grammar:
 
     pattern [action] [# comment]
 
-A line that would mean something different here than in its original program is skipped, with a reason, because guessing
-could exempt mail that the file rejects. A line that merely matches different mail here is imported with a warning (see
-`pitfalls`). A line may also be a spreadsheet's row (see `spreadsheet_rows`).
+It also reads a sheet, whose header names the columns `pattern`, `action` and `comment`.
+
+A line that is unclear, or would mean something different here than in its original program, is skipped with a reason,
+because guessing could exempt mail that the file rejects. A line that merely matches different mail here is imported
+with a warning (see `pitfalls`).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from ipaddress import ip_network
+from itertools import islice
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import to_networks
+from raftcluster.internal.limits import NAME_BYTES
+from raftcluster.internal.sheets import Sheet, split_cells
+from raftcluster.internal.text_files import REPLACEMENT, not_text
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.networks import is_plain_network
-from raftcluster.mail.greylist.lists.patterns import check_matches_mail, to_ascii, to_pattern
+from raftcluster.mail.greylist.lists.patterns import check_matches_mail, to_ascii, to_network, to_pattern
 from raftcluster.mail.greylist.lists.pitfalls import list_warning
-from raftcluster.mail.greylist.lists.spreadsheet_rows import Row, further_pattern, read_row, unknown_actions
 
 ABOUT: Final = (rules.CLIENT, rules.SENDER, rules.RECIPIENT)
 
@@ -33,20 +38,32 @@ Entries = dict[tuple[str, str, str], tuple[str, str]]
 """Maps the (list, kind, pattern) of each entry to its (effect, comment)."""
 
 _LINE: Final = re.compile(
-    r"""(?P<pattern> /\S+/[a-zA-Z]*(?=[\s#;]|$) | [0-9a-fA-F.:]++ [ \t]*+ - [ \t]++ [^\s#;]+ | [^\s#;]+ )
-        (?P<action> [^#;]* )
-        (?: [#;] (?P<comment>.*) )?""",
+    r"""(?P<pattern> /\S+/[a-zA-Z]*(?=[\s#;,]|$)
+                   | [0-9a-fA-F.:]++ [ \t]*+ - [ \t]++ [^\s#;,]+            # 192.0.2.3 - 192.0.2.7
+                   | "(?:[^"\\]|\\.)*+" @ [^\s#;,]*                         # "odd user"@example.org
+                   | [^\s#;,@]*+ (?<=[-._=]) \# [^\s;,@]*+ @ [^\s#;,]*      # bounce-#@example.org
+                   | [^\s#;,]* )
+        (?P<gap> [\s;,]* ) (?P<action> [^#]* ) (?: \# (?P<comment>.*) )?""",
     re.VERBOSE,
 )
-_CONTINUATION: Final = re.compile(
-    r"\s+(ok|dunno|reject|defer|discard|hold|warn|info|filter|prepend|redirect|bcc|permit"
-    r"|\w*grey\w*|\w+_\w+|[45]\d\d)(?=\s|$)",
+_POSTFIX_ACTION: Final = re.compile(
+    r"(?:dunno|reject|defer|discard|hold|warn|info|filter|prepend|redirect|bcc|(?!\w*grey)\w+_\w+|[45]\d\d)(?=\s|$)",
     re.IGNORECASE,
 )
+"""Matches an action of Postfix that has no equivalent here."""
+_VERDICT: Final = re.compile(
+    r"\b(?:(?:dunno|reject|defer|discard|hold|block|deny|blacklist|permit|allow|whitelist)(?:ed|_\w+)?"
+    r"|ok|gr[ae]ylist\w*|opt-\w+|check_\w+)\b",
+    re.IGNORECASE,
+)
+"""Matches a word that says what to do with mail. Where an action would be overlooked, it makes the file ambiguous."""
+_CONTINUATION: Final = re.compile(rf"\s+(?:(?:ok|permit|\w*grey\w*)(?=\s|$)|{_POSTFIX_ACTION.pattern})", re.IGNORECASE)
 """Matches an indented line that continues the previous one, as in Postfix.
 
 Other programs ignore indentation, so a line counts as a continuation only if it starts with an action.
 """
+_NO_ENTRY: Final = re.compile(r""""?#|;\s[^;]*$|[\s,;"]*$""")
+"""Matches a comment or an empty row. In `;a;b`, the first cell is empty."""
 _CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES
 """Number of characters kept of a continued line: enough for its pattern and the start of its action."""
 _GREYLISTING: Final = re.compile(r"(check_|do_)?(gr[ae]ylist(ing)?|postgrey|sqlgrey)|check_policy_service\s.*")
@@ -57,8 +74,24 @@ _OCTET: Final = r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _OCTETS: Final = re.compile(rf"({_OCTET}(?:\.{_OCTET}){{0,3}})(?:\.|(?:\.\*)*)")
 _GROUPS: Final = re.compile(r"[0-9a-f]{1,4}(?::[0-9a-f]{1,4}){1,6}")
 _DOMAIN: Final = re.compile(r"(?!.{254})(?>(?:[a-z0-9_-]{1,63}+\.)*)[a-z][a-z0-9_-]{0,62}")
-_TITLE_WARNING: Final = "this single word is taken as a top-level domain; if it is a title, put # before it"
-_ROW_REMEDY: Final = "write one pattern per line, OK or greylist as its action, and # before a comment"
+_PLAIN_DOMAIN: Final = re.compile(r"(?![0-9]++\.[0-9x])(?:[a-z0-9_-]{1,63}+\.)*+[a-z][a-z0-9_-]{0,62}+")
+"""Matches a domain of any length that cannot be a misspelled network, such as `192.0.2.x`."""
+_WORD: Final = re.compile(r"(?!(?i:unknown|localhost)$)[^.@:/*<]+")
+"""Matches a pattern that may as well be a title or the number of a row."""
+_CLIENT_TITLES: Final = (
+    "client|clientip|clientaddress|clientname|ip|ipaddress|ipv4|ipv6|iprange|network|subnet|cidr|host|hostname|server"
+)
+_MAIL_TITLES: Final = "email|emailaddress|mail|mailaddress|mailbox"
+_PATTERN_TITLES: Final = {
+    rules.CLIENT: f"{_CLIENT_TITLES}|domain|domainname|address sender|senderdomain|recipient|{_MAIL_TITLES}",
+    rules.SENDER: f"sender|senderaddress|senderdomain|from {_MAIL_TITLES}|domain|domainname address",
+    rules.RECIPIENT: f"recipient|recipientaddress|recipientdomain|rcpt {_MAIL_TITLES}|domain|domainname address",
+}
+_OTHER_TITLES: Final = {
+    "netmask": "netmask|mask|subnetmask|prefix|prefixlength",
+    "action": "action effect policy",
+    "comment": "comment comments note notes remark remarks description reason",
+}
 _HINTS: Final = {
     rules.CLIENT: ("client", "cidr"),
     rules.SENDER: ("sender",),
@@ -75,15 +108,24 @@ class SkippedLine(NamedTuple):
 
 
 def guess_about(file_name: str, text: str) -> str:
-    """Infer from a file's name which part of a mail its patterns apply to. The default is the client.
+    """Infer which part of a mail a file's patterns apply to, from its name or its header. The default is the client.
 
-    Raises `Rejected` if the name suggests more than one part, or if it suggests none and the file contains mail
+    Raises `Rejected` if the name suggests more than one part, or if nothing suggests one and the file contains mail
     addresses.
     """
-    named = [about for about, hints in _HINTS.items() if any(hint in file_name.lower() for hint in hints)]
+    named = _named_in(file_name)
+    has_addresses = False
+    if not named:
+        sheet = _find_header(text.split("\n"), file_name, rules.CLIENT)
+        if sheet.header_line:
+            place = sheet.columns.index("pattern")
+            named = _named_in(sheet.titles[place])
+            has_addresses = "@" in text and any("@" in "".join(row[place : place + 1]) for _, _, row in sheet.rows())
+        else:
+            has_addresses = bool(re.search(r"^[ \t]*[^\s#;,@]*@", text, re.MULTILINE))
     if len(named) == 1:
         return named[0]
-    if named or re.search(r"^[ \t]*[^\s#;@]*@", text, re.MULTILINE):
+    if named or has_addresses:
         raise Rejected(
             f"{file_name} may be about senders or about recipients",
             subject="about",
@@ -97,53 +139,53 @@ def parse(
     about: str,
     effect: str,
     on_warning: Callable[[SkippedLine], None] = lambda line: None,
-    on_doubt: Callable[[tuple[tuple[str, str, str], str]], None] = lambda entry: None,
+    on_unread: Callable[[tuple[str, str]], None] = lambda line: None,
+    name: str = "the list",
 ) -> tuple[Entries, list[SkippedLine]]:
-    """Return the entries of a file, and the lines that were skipped.
+    """Return the entries of the file `name`, and the lines that were skipped.
 
-    `effect` applies to lines without an action. `on_doubt` gets the key and the effect of each entry that was skipped
-    only because its line may mean further entries. Raises `Rejected` if there are too many entries or skipped lines.
+    `effect` applies to lines without an action. `on_unread` gets the pattern and the text of each skipped line that may
+    stand for an entry, unlike a line with REJECT. Raises `Rejected` if the file is an ambiguous sheet, if a pattern is
+    not text, or if there are too many entries or skipped lines.
     """
+    lines = (text if text.isascii() else _INVISIBLE.sub("", text)).split("\n")
+    sheet = _find_header(lines, name, about)
+    above = sheet.header_line or int(lines[0][:-1] == "sep=")
+    rows = _rows(sheet, effect, on_warning) if len(sheet.columns) > 1 else _lines(lines, above)
     entries: Entries = {}
     skipped: list[SkippedLine] = []
-    rows: dict[int, Row] = {}
-    unnamed: dict[int, str] = {}  # Rows that were accepted and have no warning so far.
+    lacks_header: Rejected | None = None
+    separated = 0
     conditions = 0
     expressions = 0
     which = rules.list_of(effect)
     plain = (effect, "")
-    for number, line in _lines(text):
-        if len(entries) > limits.LIST_FILES_ENTRIES or len(skipped) > limits.LIST_FILES_ENTRIES:
-            fault = f"the file has more than {limits.LIST_FILES_ENTRIES} entries, or as many other lines"
+    most = limits.LIST_FILES_ENTRIES
+    for number, line, cells in rows:
+        if len(entries) > most or len(skipped) > most:
+            fault = f"the file has more than {most} entries, or as many other lines"
             raise Rejected(fault, subject=f"line {number}", remedy="shorten it")
-        kind = None if conditions or not ("." in line or ":" in line) else _plain_kind(line, about)
+        kind = None if cells or conditions or not ("." in line or ":" in line) else _plain_kind(line, about)
         if kind and entries.setdefault((which, kind, line), plain) == plain:
             continue
-        if row := read_row(line):
-            rows[number] = row
-        written, action, comment = _split(line, row)
+        written = action = ""
+        shown = line[: rules.PATTERN_BYTES]
         try:
-            keyword = written.lower()
-            if conditions or keyword in ("if", "endif"):
-                conditions = max(0, conditions + (keyword == "if") - (keyword == "endif"))
-                raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
-            if row and row.action_column is None:
-                is_postfix_table = row.separator == "\t" and row.notes == [action.strip()]
-                if not _is_entry(written, action, about):
-                    written, action, comment = row.pattern, "", ";".join(filter(None, row.cells))
-                elif is_postfix_table or written.removesuffix(",") != row.pattern:
-                    row = None  # The separator is only white space, or is a part of the pattern.
-            own = _effect(action.strip().lower(), effect) if action else effect
-            has_action = bool(action.strip())
-            if row and (why := row.action_doubt(has_action=has_action, is_allowed=own in (rules.ALLOW, rules.OPT_OUT))):
-                raise Rejected(why, remedy=_ROW_REMEDY)
-            why = row.pattern_doubt(has_action=has_action) if row else further_pattern(written, line[len(written) :])
-            if why:
-                with suppress(Rejected):
-                    for kind, pattern in to_patterns(written, about):
-                        on_doubt(((rules.list_of(own), kind, pattern), own))
-                raise Rejected(why, remedy=_ROW_REMEDY)
-            doubt = _warning(row, written, has_action=has_action)
+            if cells:
+                written, action, comment = _from_row(sheet.by_column(cells))
+            else:
+                written, separator, action, comment = _split(line)
+                if conditions or written.lower() in ("if", "endif"):
+                    conditions = max(0, conditions + (written.lower() == "if") - (written.lower() == "endif"))
+                    raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
+                separated += bool(separator)
+                if separator and not (written and _is_action(action)):
+                    action = ""
+                    problem, remedy = "it has cells, but no header says what they are", _header_remedy(line, separator)
+                    lacks_header = lacks_header or sheet.error(number, problem, remedy)
+                    raise Rejected(problem, remedy=remedy)
+            own = _effect(action.lower(), effect) if action else effect
+            is_word = (bool(cells) or not action) and _check_word(_unquote(written))
             for kind, pattern in _new_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
@@ -156,18 +198,33 @@ def parse(
                 if (is_expression or kind == rules.SENDER) and (
                     why := list_warning(kind, pattern if is_expression else _unquote(written))
                 ):
-                    on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], why))
+                    on_warning(SkippedLine(number, shown, why))
+            if is_word:
+                why = "this single word is taken as a top-level domain; if it is a title, put # before it"
+                on_warning(SkippedLine(number, shown, why))
         except Rejected as error:
-            skipped.append(SkippedLine(number, line[: rules.PATTERN_BYTES], str(error)))
-            continue
-        if doubt:
-            on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], doubt))
-        elif row and not action.strip():
-            unnamed[number] = line[: rules.PATTERN_BYTES]
-    for number, doubt in unknown_actions(rows):
-        if number in unnamed:
-            on_warning(SkippedLine(number, unnamed[number], doubt))
+            skipped.append(SkippedLine(number, shown, str(error)))
+            if not (conditions or written.lower() == "endif" or written[:1] == "!" or _POSTFIX_ACTION.match(action)):
+                on_unread((written, shown))
+        if REPLACEMENT in written:
+            raise not_text(name, number)
+    if lacks_header and 2 * separated >= len(entries) + len(skipped):  # Otherwise it is a list with a few wrong lines.
+        raise lacks_header
     return entries, skipped
+
+
+def possible_patterns(unread: Iterable[tuple[str, str]], about: str) -> set[tuple[str, str]] | None:
+    """Return each (kind, pattern) that the lines from `on_unread` may stand for, or None if that could be any."""
+    found: set[tuple[str, str]] = set()
+    for written, line in unread:
+        try:
+            found.update(_new_patterns(written, about))
+        except Rejected:
+            return None
+        for word in re.findall(r'[^\s,;()"]+', line):
+            with suppress(Rejected):
+                found.update(to_patterns(word, about))
+    return found
 
 
 def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
@@ -179,24 +236,94 @@ def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
     return [(rules.CLIENT, to_pattern(rules.CLIENT, each)) for each in networks] or [_pattern(written, about)]
 
 
-def _split(line: str, row: Row | None) -> tuple[str, ...]:
-    """Return the pattern, the action and the comment of a line."""
-    if row is not None and row.action_column is not None:
-        notes = [cell for column, cell in enumerate(row.cells) if cell and column != row.action_column]
-        return row.pattern, row.cells[row.action_column], ";".join(notes)
+def _named_in(name: str) -> list[str]:
+    return [about for about, hints in _HINTS.items() if any(hint in name.lower() for hint in hints)]
+
+
+def _find_header(lines: list[str], name: str, about: str) -> Sheet:
+    titles = {"pattern": f"pattern entry|{_PATTERN_TITLES[about]}", **_OTHER_TITLES}
+    return Sheet(lines, name, titles, ["pattern"], _is_pattern)
+
+
+def _is_pattern(word: str) -> bool:
+    """Return True if a word is a pattern for any part of a mail, and could not be a title."""
+    for about in (rules.CLIENT, rules.SENDER):
+        with suppress(Rejected):
+            return bool(to_patterns(word, about)) and not _WORD.fullmatch(word.rstrip("."))
+    return False
+
+
+def _rows(sheet: Sheet, effect: str, on_warning: Callable[[SkippedLine], None]) -> Iterator[tuple[int, str, list[str]]]:
+    """Yield the rows of a sheet. Raises `Rejected` if its actions seem to be in a column that would be ignored."""
+    ignored = [] if "action" in sheet.columns else [at for at, column in enumerate(sheet.columns) if not column]
+
+    def check(number: int, cells: list[str]) -> None:
+        for at, cell in enumerate(cells):
+            found = at in ignored and _VERDICT.match(cell)
+            if found and (found[0] == cell or found[0].isupper()):
+                if not _is_action(cell) or _effect(cell.lower(), effect) != effect:
+                    problem = f"{cell!r:.40} may be an action, but no column has the title action"
+                    raise sheet.error(number, problem, f"give that title to column {at + 1}, or to an empty one")
+
+    if ignored and sheet.ignored_titles:
+        check(sheet.header_line, sheet.titles)
+        why = f"these columns are ignored; as no column has the title action, all rows get the effect {effect}"
+        on_warning(SkippedLine(sheet.header_line, ", ".join(sheet.ignored_titles)[: rules.PATTERN_BYTES], why))
+    for number, line, cells in sheet.rows():
+        check(number, cells)
+        yield number, line, cells
+
+
+def _from_row(row: dict[str, str]) -> tuple[str, str, str]:
+    """Return the pattern, the action and the comment of a sheet's row."""
+    if not (written := row.get("pattern")):
+        raise Rejected("it has no pattern", remedy="fill it in, or delete the row")
+    if (netmask := row.get("netmask", "").removeprefix("/")) and not written.endswith(f"/{netmask}"):
+        written = f"{written}/{netmask}"
+    return written, row.get("action", "").partition("#")[0].strip(), row.get("comment", "")
+
+
+def _split(line: str) -> tuple[str, str, str, str]:
+    """Return the pattern of a line, the comma or semicolon after it if there is one, the action and the comment."""
     found = _LINE.fullmatch(line)
     assert found is not None, "the grammar covers every line that is no comment"
-    return found.groups("")
+    written, gap, action, comment = found.groups("")
+    separator = gap.strip()[:1]
+    action = action.strip().strip(' \t,;"')
+    # Published lists of networks have lines such as `192.0.2.0/24 ; SBL123`.
+    is_note = separator == ";" and action[:1].isalpha() and ";" not in action and not _VERDICT.search(action)
+    if is_note and not _is_action(action) and _NUMERIC.fullmatch(written) and not written.isdecimal():
+        return written, separator, "", action
+    return written, separator, action, comment
 
 
-def _is_entry(written: str, action: str, about: str) -> bool:
-    """Return True if the pattern and the action are valid as they stand, with any commas in them."""
+def _is_action(cell: str) -> bool:
+    """Return True for a single cell that is empty, or is an action that has an equivalent here."""
     try:
-        _effect(action.strip().lower(), rules.ALLOW)
-        _new_patterns(written, about)
+        _effect(cell.lower(), rules.ALLOW)
     except Rejected:
         return False
-    return True
+    return "," not in cell and ";" not in cell
+
+
+def _header_remedy(line: str, separator: str) -> str:
+    """Suggest a header that fits a row."""
+    titles: list[str] = []
+    for cell in split_cells(line, separator):
+        title = "pattern" if _is_pattern(cell) else "action" if _VERDICT.match(cell) else "comment"
+        titles.append(title if cell and title not in titles else "other")
+    header = separator.join(titles if "pattern" in titles else ["pattern", "action", "comment"])
+    return f"write one entry per line and # before a comment, or begin the file with a header such as {header}"
+
+
+def _check_word(written: str) -> bool:
+    """Return True for a single word that is taken as a top-level domain. Raises `Rejected` for other single words."""
+    if not _WORD.fullmatch(written):
+        return False
+    if written.isascii() and written.islower():
+        return True
+    meant = f"the network, write {written}.*" if written.isdecimal() else f"the top-level domain, write .{written}"
+    raise Rejected("it may be a title or the number of a row", remedy=f"put # before it; for {meant:.100}")
 
 
 def _new_patterns(written: str, about: str) -> list[tuple[str, str]]:
@@ -207,39 +334,26 @@ def _new_patterns(written: str, about: str) -> list[tuple[str, str]]:
     return patterns
 
 
-def _warning(row: Row | None, written: str, *, has_action: bool) -> str:
-    """Return a warning for a line that is imported, or an empty string."""
-    if not has_action and _may_be_title(written):
-        return _TITLE_WARNING
-    return row.warning(has_action=has_action) if row else ""
+def _lines(lines: list[str], above: int) -> Iterator[tuple[int, str, None]]:
+    """Yield each line, joined with its continuations, like a row without cells.
 
-
-def _may_be_title(written: str) -> bool:
-    """Return True for a single word that may be a heading rather than a top-level domain.
-
-    Two-letter words, `unknown` and `localhost` do not count.
+    The first `above` lines, comments and empty lines are skipped.
     """
-    word = _unquote(written).lower()
-    return bool(re.fullmatch(r"[^\W\d][\w-]{2,}", word)) and word not in ("unknown", "localhost")
-
-
-def _lines(text: str) -> Iterator[tuple[int, str]]:
-    """Yield the number and the text of each line, joined with its continuations. Skip comments and empty lines."""
     begun = 0
     pending = ""
-    for number, line in enumerate((text if text.isascii() else _INVISIBLE.sub("", text)).split("\n"), 1):
+    for number, line in enumerate(islice(lines, above, None), above + 1):
         stripped = line.strip()
-        if not stripped.strip(",") or stripped[0] in "#;":  # A spreadsheet writes an empty row as its separators.
+        if not stripped or (stripped[0] in '#;,"' and _NO_ENTRY.match(stripped)):
             continue
         if pending and line[0].isspace() and _CONTINUATION.match(line):
             pending = f"{pending[:_CONTINUED_CHARACTERS].partition('#')[0]} {stripped}"
             continue
         if pending:
-            yield begun, pending
+            yield begun, pending, None
         begun = number
         pending = stripped
     if pending:
-        yield begun, pending
+        yield begun, pending, None
 
 
 def _effect(action: str, default: str) -> str:
@@ -256,8 +370,9 @@ def _effect(action: str, default: str) -> str:
     if action == "dunno":
         raise Rejected("DUNNO decides nothing", remedy="for an exception to a wider line write OK or greylist")
     raise Rejected(
-        f"{action!r:.40} after the pattern is not OK, permit or greylist",
-        remedy="write one entry per line and # before a comment; leave other actions to Postfix",
+        f"the action {action!r:.40} is not OK, permit or greylist",
+        remedy="write one entry per line and # before a comment, or give a sheet a header with the titles pattern, "
+        "action and comment; leave other actions to Postfix",
     )
 
 
@@ -266,11 +381,13 @@ def _plain_kind(text: str, about: str) -> str | None:
 
     This is the fast path for most lines of a long list.
     """
+    if len(text) > NAME_BYTES:
+        return None
     if about != rules.CLIENT:
-        return f"{about}-domain" if _DOMAIN.fullmatch(text) else None
+        return f"{about}-domain" if _PLAIN_DOMAIN.fullmatch(text) else None
     if "/" in text:
         return rules.CLIENT if is_plain_network(text) else None
-    return rules.CLIENT_NAME if _DOMAIN.fullmatch(text) else None
+    return rules.CLIENT_NAME if _PLAIN_DOMAIN.fullmatch(text) else None
 
 
 def _pattern(written: str, about: str) -> tuple[str, str]:
@@ -313,8 +430,7 @@ def _unquote(written: str) -> str:
 def _network(written: str) -> str:
     """Return the normal form of an address, a partial address such as `192.0.2`, or a network."""
     if found := _OCTETS.fullmatch(written):
-        octets = found[1].count(".") + 1
-        return f"{found[1]}{'.0' * (4 - octets)}/{8 * octets}"
+        return to_network(found[1])
     written = written.lower().replace("[", "").replace("]", "").removeprefix("ipv6:")
     if _GROUPS.fullmatch(written):
         written = f"{written}::/{16 * (written.count(':') + 1)}"

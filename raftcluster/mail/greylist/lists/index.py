@@ -15,7 +15,14 @@ from raftcluster.mail.greylist.lists.desk_entries import DeskEntries
 from raftcluster.mail.greylist.lists.expressions import ExpressionSet
 from raftcluster.mail.greylist.lists.file_tables import ListFile
 from raftcluster.mail.greylist.lists.networks import BITS, by_prefix
-from raftcluster.mail.greylist.lists.patterns import NUMBERS, covering_addresses, to_ascii, to_number
+from raftcluster.mail.greylist.lists.patterns import (
+    NUMBERS,
+    covering_addresses,
+    to_ascii,
+    to_key,
+    to_number,
+    without_quotes,
+)
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
 from raftcluster.mail.greylist.reasons import ALLOWED, NOT_OPTED_IN, OPTED_OUT
 
@@ -63,7 +70,7 @@ class KeyedEntries:
     def __init__(self, rows: Iterable[Row]) -> None:
         self.rows = tuple(rows)
         self.literals: dict[TableKey, dict[str, Row]] = {}
-        """For each (list, kind), the entries by their patterns, with domains in ASCII."""
+        """For each (list, kind), the entries by the `to_key` of their patterns."""
         self.expressions: dict[TableKey, dict[str, Row]] = {}
         self.networks: dict[tuple[int, int], dict[int, Row]] = {}
         """For each (IP version, number of host bits), the entries by their network prefix."""
@@ -78,7 +85,9 @@ class KeyedEntries:
                 if "/" in pattern and rules.is_expression(pattern):
                     self.expressions.setdefault(key, {})[pattern] = row
                 else:
-                    literals[pattern if pattern.isascii() else to_ascii(pattern)] = row
+                    literals[pattern if pattern.isascii() else to_key(pattern)] = row
+                    if '"' in pattern:
+                        literals.setdefault(without_quotes(to_key(pattern)), row)
         self.blocks = _touched_blocks(self.networks)
         """Bitmap with a bit set for each IPv4 /20 that an entry overlaps."""
 
@@ -353,7 +362,7 @@ class _TextMatcher:
     def find_address(self, address: bytes) -> Row | None:
         if self.is_empty:
             return None
-        text = to_ascii(address.decode("utf-8", "replace"))
+        text = to_key(address.decode("utf-8", "replace"))
         if self._literals:
             for pattern in covering_addresses(text, self._delimiters):
                 if pattern in self._literals:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.dns.nameservers import packed_address
-from raftcluster.mail.greylist.envelope.idn import to_ascii_address, to_ascii_domain
+from raftcluster.mail.greylist.envelope.idn import spellings_of, to_ascii_address, to_ascii_domain
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import find_problem
 
@@ -22,6 +22,11 @@ _NOT_IN_LOCAL_PART: Final = re.compile(r'[*\s"(),:;<>@\[\\\]]')
 """The wildcard, and the characters that a local part may have only in quotes (RFC 5322, 3.2.3)."""
 _QUOTED: Final = re.compile(r'"(?:[^"\\]|\\.)*"')
 _NOT_IN_DOMAIN: Final = re.compile(r"[^\w.\x80-\U0010ffff-]")
+_TYPOGRAPHY: Final = re.compile("[\xab\xb4\xbb\u2010-\u2027\u2039\u203a]")
+"""Quotes, dashes and bullets that a word processor puts into or around an address."""
+_TYPED: Final = str.maketrans("\xb4\u2019\u2010\u2011\u2012\u2013\u2014", "''-----")
+_NETWORK_AS_NAME: Final = re.compile(r"(\d+(?:\.\d+){3})|(\d+\.\d+\.\d+)\.[^.]+|(\d+(?:\.\d+)?)(?:\.x|\.x+\.[x.]+)")
+"""Matches an address, or a network such as `192.0.2.x`. The group that matches has its numbers."""
 _ADDRESS_LITERAL: Final = re.compile(r"\[[\w.:]+\]")
 
 
@@ -72,6 +77,13 @@ def find_mistake(kind: str, pattern: str) -> PatternMistake | None:
     """Return the mistake in a pattern in normal form that has a character that no ordinary address or name has."""
     if kind == rules.CLIENT or pattern == "<>" or rules.is_expression(pattern):
         return None
+    if kind == rules.CLIENT_NAME and (found := _NETWORK_AS_NAME.fullmatch(pattern)):
+        remedy = f"write the client {to_network(''.join(found.groups('')))}"
+        return PatternMistake("matches no ordinary mail, because it is compared with the client's name", remedy)
+    text = pattern if pattern.isascii() and "xn--" not in pattern else spellings_of(to_ascii(pattern))[-1]
+    if found := _TYPOGRAPHY.search(text):
+        remedy = f"write {_TYPOGRAPHY.sub('', text.removesuffix('\u2019').translate(_TYPED))}"
+        return PatternMistake(f"matches no ordinary mail, because {found[0]!r} is taken literally", remedy)
     local, at, domain = pattern.rpartition("@")
     # `normal_sender` itself puts `srs:` before a forwarded address.
     unquoted = "" if _QUOTED.fullmatch(local) else local.removeprefix("srs:" if kind == rules.SENDER else "")
@@ -85,6 +97,8 @@ def find_mistake(kind: str, pattern: str) -> PatternMistake | None:
     elif found[0] == "*":
         escaped = re.sub(r"[.+?^$|(){}\[\]\\]", r"\\\g<0>", to_ascii(pattern))
         remedy = f"write the regular expression /^{escaped.replace('*', '.*')}{'$' if domain else ''}/"
+    elif found[0] == " ":
+        remedy = f'write one plain address, or if the space is a part of it, "{local}"@{domain}'
     else:
         remedy = f"write one plain {'address' if at else 'domain'}, or a regular expression as /.../"
     return PatternMistake(f"matches no ordinary mail, because {found[0]!r} is taken literally", remedy)
@@ -95,6 +109,23 @@ def to_ascii(text: str) -> str:
     if text.isascii() or rules.is_expression(text):
         return text
     return to_ascii_address(text.encode()).decode() if "@" in text else to_ascii_domain(text)
+
+
+def to_key(text: str) -> str:
+    """Return the form in which a normalized pattern or address is looked up. Normalizing lowercases only ASCII."""
+    return text if text.isascii() or rules.is_expression(text) else to_ascii(text).lower()
+
+
+def without_quotes(pattern: str) -> str:
+    """Return an address as Postfix sends it, which is without the quotes of its local part."""
+    local, at, domain = pattern.rpartition("@")
+    return re.sub(r"\\(.)", r"\1", local[1:-1]) + at + domain if _QUOTED.fullmatch(local) else pattern
+
+
+def to_network(octets: str) -> str:
+    """Return the network of the IPv4 addresses that begin with some octets, such as `192.0.2`."""
+    count = octets.count(".") + 1
+    return f"{octets}{'.0' * (4 - count)}/{8 * count}"
 
 
 def to_number(address: str) -> tuple[int, int]:

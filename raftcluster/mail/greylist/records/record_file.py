@@ -450,9 +450,10 @@ def _from_cell(name: str, cell: str) -> Any:
 
 
 def _cells(line: str) -> list[str]:
-    """Return the cells of a line of CSV, which a spreadsheet may have saved with semicolons."""
+    """Return the cells of a line of CSV, which a spreadsheet may have saved with semicolons or tabs."""
+    first = line.partition(",")[0]
     try:
-        (cells,) = csv.reader([line], delimiter=";" if ";" in line.partition(",")[0] else ",", strict=True)
+        (cells,) = csv.reader([line], delimiter="\t" if "\t" in first else ";" if ";" in first else ",", strict=True)
     except csv.Error as wrong:
         raise ValueError(f"is not valid CSV: {wrong}") from wrong
     return cells

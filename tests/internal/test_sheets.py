@@ -1,0 +1,129 @@
+"""Lists, hosts and triplets are the same in every form in which people save a sheet."""
+
+from __future__ import annotations
+
+import os
+from datetime import datetime
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from raftcluster import Refusal, Rejected
+from raftcluster.hosts.discovery.named_hosts import hosts_in_file
+from raftcluster.internal.text_files import to_text
+from raftcluster.mail.greylist.importers import triplet_csv
+from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.machine import ListsMachine
+from tests.support.local_host import LocalHost
+from tests.support.sheets import saved_sheet
+
+pytestmark = pytest.mark.slow
+
+FORMS = 150
+LISTS = {
+    "client": (
+        ["pattern", "Client", "IP address", "Host name", "domain"],
+        [
+            ("192.0.2.0/24", "OK", "allow client 192.0.2.0/24"),
+            ("2001:DB8::/32", "Greylist", "greylist client 2001:db8::/32"),
+            ("Partner.example", "", "allow client-name partner.example"),
+            (r"/^mx\d{1,3}\.(a|b)$/", "greylist", r"greylist client-name /^mx\d{1,3}\.(a|b)$/"),
+        ],
+    ),
+    "sender": (
+        ["pattern", "Sender", "E-Mail", "email_address"],
+        [
+            ("anna@partner.example", "allow", "allow sender anna@partner.example"),
+            ("bounce-#@news.example", "", "allow sender bounce-#@news.example"),
+            ("@bulk.example", "GREYLIST", "greylist sender-domain bulk.example"),
+        ],
+    ),
+}
+
+
+@pytest.fixture
+def random() -> Random:
+    return Random(int(os.environ.get("SEED", "1")))
+
+
+@pytest.mark.parametrize("about", LISTS)
+def test_every_form_gives_the_same_list(about: str, random: Random, tmp_path: Path) -> None:
+    pattern_titles, entries = LISTS[about]
+    titles = {"pattern": pattern_titles, "action": ["action", "Effect"], "comment": ["comment", "Notes"]}
+    rows = [{"pattern": pattern, "action": action, "comment": "blocked; or, not"} for pattern, action, _ in entries]
+    for _ in range(FORMS):
+        lists = GreylistLists(LocalHost([ListsMachine()]))
+        (tmp_path / "list.csv").write_bytes(content := saved_sheet(titles, rows, random))
+        assert lists.load(tmp_path / "list.csv", about=about)["warnings"] == [], content
+        shown = {"{effect} {kind} {pattern} {comment}".format(**each) for each in lists.show()["entries"]}
+        assert shown == {f"{entry} blocked; or, not" for _, _, entry in entries}, content
+
+
+def test_every_form_gives_the_same_hosts(random: Random) -> None:
+    titles = {"host": ["host", "Host name", "Server", "FQDN"], "port": ["port"], "user": ["user", "SSH user"]}
+    rows = [
+        {"host": "alpha", "port": "", "user": ""},
+        {"host": "mx2.example.org", "port": "9778", "user": "admin"},
+        {"host": "2001:db8::3", "port": "9779", "user": ""},
+    ]
+    meant = [("alpha", None, ""), ("mx2.example.org", 9778, "admin"), ("2001:db8::3", 9779, "")]
+    for _ in range(FORMS):
+        content = saved_sheet(titles, rows, random)
+        found = hosts_in_file(to_text(content, "hosts.csv", "replace"), "hosts.csv")
+        assert [(each.name or each.addresses[0], each.port, each.user) for each in found] == meant, content
+
+
+def test_every_form_gives_the_same_triplets(random: Random, tmp_path: Path) -> None:
+    titles = {
+        "client": ["client", "Client IP"],
+        "sender": ["sender", "From"],
+        "recipient": ["recipient", "rcpt_to"],
+        "last": ["last", "Last seen (local)"],
+        "passed": ["passed", "Status"],
+    }
+    days = [*map(datetime.fromisoformat, ["2026-12-03 18:30", "2026-12-28 08:05"])]
+    first, second = (day.timestamp() for day in days)
+    meant = [
+        ("192.0.2.7", b"anna@a.example", b"box@b.example", [first, first, True]),
+        ("2001:db8::7", b"", b"box@b.example", [second, second, False]),
+    ]
+    for _ in range(FORMS):
+        spelling = random.choice(["%Y-%m-%d %H:%M", "%d.%m.%Y %H:%M", "%d/%m/%Y %H:%M", "%m/%d/%Y %I:%M %p", "%s"])
+        senders = random.choice([("anna@a.example", ""), ("<anna@a.example>", "<>"), ("Anna <anna@a.example>", "<>")])
+        rows = [
+            dict(zip(titles, (client, sender, "box@b.example", day.strftime(spelling), passed), strict=True))
+            for client, sender, day, passed in zip(
+                ("192.0.2.7", "2001:db8::7"), senders, days, ("Yes", "NO"), strict=True
+            )
+        ]
+        (tmp_path / "known.csv").write_bytes(content := saved_sheet(titles, rows, random))
+        found = triplet_csv.read([str(tmp_path / "known.csv")], None, lambda _: None)
+        triplets = sorted((*each[:3], list(each[3])) for each in found.triplets)
+        assert (triplets, found.skipped) == (meant, []), content
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [
+        ("Hostname\nalpha beta\ngamma # new", "alpha beta gamma"),
+        ("server\nmx2", "server mx2"),
+        ("mx1,host\nmx3", "mx1 host mx3"),
+        ("node,alpha", "node alpha"),
+        ("host,port,user", ""),
+        ("Hosts\n\nName;IP\nMail one;mx1", "mx1"),
+    ],
+)
+def test_header_is_told_from_hosts(text: str, names: str) -> None:
+    assert [each.name for each in hosts_in_file(text, "hosts")] == names.split()
+
+
+def test_row_without_a_host_is_named() -> None:
+    with pytest.raises(Refusal, match="hosts, line 3: '' is not a valid host"):
+        hosts_in_file("host,site\nmx1,Berlin\n,Paris", "hosts")
+
+
+@pytest.mark.parametrize("rest", ["mx2,Paris", 'mx2,"Paris"', "mx2,Paris\n" * 20_000], ids=["end", "quote", "long"])
+def test_open_quote_cannot_hide_rows(rest: str) -> None:
+    with pytest.raises(Rejected, match="hosts, line 2: a quote is not closed"):
+        hosts_in_file(f'host,site\nmx1,"Berlin\n{rest}', "hosts")
