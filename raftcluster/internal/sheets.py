@@ -18,7 +18,7 @@ TITLE_LINES: Final = 30
 """Number of lines, apart from comments and empty ones, among which the header is sought."""
 _HEADER_CHARACTERS: Final = 4_096
 """Number of characters of a line that are examined in that search."""
-_SEPARATORS: Final = "\t;,|"
+_TRAILING_COMMENT: Final = re.compile(r"\s# ?[^\s,;].*")
 _NO_ROW: Final = re.compile(r"""[\s,;"]*+$|\s*#(?:\s|[^,;\t|]*$)|sep=.$""")
 """Matches an empty row, a comment, or the line by which Excel is told the separator."""
 
@@ -33,7 +33,7 @@ class Sheet:
         known_titles: Mapping[str, str],
         required: Collection[str],
         is_data: Callable[[str], bool],
-        default_separator: str = ",",
+        separators: str = "\t;,",
     ) -> None:
         """Read up to the first line with data. Raises `Rejected` if two titles claim the same column.
 
@@ -44,7 +44,7 @@ class Sheet:
                 precedence, but not among titles that are joined by `|`.
             required: The columns that make a line a header.
             is_data: Whether a cell that begins with this word belongs to a row, rather than to a title or the header.
-            default_separator: The separator of a line that has none of the usual ones.
+            separators: The possible separators. A space counts only in a line that has no other.
         """
         self.header_line = 0
         """The line number of the header, or 0 if there is none."""
@@ -57,16 +57,17 @@ class Sheet:
         self._name = name
         self._required = required
         self._lines = enumerate(lines, 1)
-        self._separator = default_separator
+        self._separator = separators[-1]
         known = set(re.split("[ |]", " ".join(known_titles.values())))
         best = (0, 0)
         for number, line in self._lines:
             if _NO_ROW.match(line):
                 continue
             self.top.append((number, line))
-            separators = [each for each in _SEPARATORS if each in line] or [default_separator]
+            text = _TRAILING_COMMENT.sub("", line[:_HEADER_CHARACTERS])
+            present = [each for each in separators.strip(" ") if each in text] or [separators[-1]]
             separator, cells = max(
-                ((each, split_cells(line, each)) for each in separators),
+                ((each, split_cells(text, each)) for each in present),
                 key=lambda split: (len(known.intersection(map(_normal, split[1]))), len(split[1])),
             )
             is_comment = cells[0].startswith("#") and cells[0] != "#"  # That is the title of the rows' numbers.
@@ -142,7 +143,7 @@ class Sheet:
 def split_cells(line: str, separator: str) -> list[str]:
     """Return the cells at the start of a single line."""
     cells = next(csv.reader([line[:_HEADER_CHARACTERS].replace("\r", " ")], delimiter=separator, skipinitialspace=True))
-    return [cell.strip() for cell in cells]
+    return [cell.strip() for cell in cells] or [""]
 
 
 def _find_columns(cells: list[str], known_titles: Mapping[str, str]) -> dict[str, list[int]]:

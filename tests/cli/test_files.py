@@ -133,7 +133,7 @@ READERS = {
     "config set a/b --file /dev/zero": "more than 4194304 bytes",
     "config set a/b --file -": "more than 4194304 bytes",
     "inspect --from /dev/zero": "more than 1048576 bytes",
-    "add -": "more than 1048576 bytes",
+    "inspect -": "more than 1048576 bytes",
     "join 127.0.0.1:1 --no-firewall": "line 1: it is not UTF-8 text",
     "certs export --request /dev/zero out": "more than 4194304 bytes",
     "certs import .": "more than 4194304 bytes",

@@ -56,6 +56,12 @@ def test_pattern_and_action_need_no_header(row, pattern):
     assert read(row.format(pattern)) == ([], {pattern: "greylist"})
 
 
+@pytest.mark.parametrize("first", [r"/^(smtp|mail|mx)\d+\.example$/", "unknown # by name, domain", ".edu\t#for\thost"])
+def test_first_entry_is_not_taken_for_a_header(first):
+    named, entries = read(f"{first}\n{PLAIN_LIST}")
+    assert (named, len(entries)) == ([], 3)
+
+
 def test_published_list_of_networks_has_comments_after_a_semicolon():
     text = "; A list, (c) 2027\n; https://lists.example/\n192.0.2.0/24 ; SBL123\n192.0.3.7;Outlook\n; EOF"
     entries, skipped = parse(text, "client", "greylist")

@@ -246,6 +246,8 @@ def test_rspamd_whitelists_are_imported(site: ImportTarget) -> None:
         ).encode("utf-16"),
         f"192.0.2.7, anna@example.net, box@example.org, 2020-01-01 10:00, {NOW}000, TRUE\r".encode("utf-8-sig"),
         b"Export from host mx1, today\n\nrecipient;sender;client\nbox@example.org;anna@example.net;192.0.2.7\n",
+        b"192.0.2.7 anna@example.net  box@example.org\n",
+        b"from|ip|to\nanna@example.net|192.0.2.7|box@example.org\n",
         b"ipnet,host,sender,receiver,blocked,passed\n192.0.2.0/24,7,anna@example.net,box@example.org,1,4\n",
     ],
 )

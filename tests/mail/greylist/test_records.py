@@ -780,6 +780,19 @@ def test_csv_export_escapes_spreadsheet_formulas(
     assert image(there) == image(host)
 
 
+@pytest.mark.parametrize("separator", ";\t")
+def test_export_saved_with_another_separator_keeps_its_records(host, greylist, tmp_path, separator):
+    greylist.check(client="192.0.2.7", sender="anna@a.example", recipient="box@example.org")
+    path = write_export(tmp_path, greylist, "csv")
+    rows = list(csv.reader(path.read_text().splitlines()))
+    with path.open("w", newline="") as file:
+        csv.writer(file, delimiter=separator).writerows(rows)
+    there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
+    with pytest.raises(Incomplete, match="checksum differs"):
+        Greylist(there).records.load(path)
+    assert image(there) == image(host)
+
+
 def test_error_for_a_number_in_scientific_notation_names_the_column(host, greylist, tmp_path):
     add_records(host, greylist)
     path = write_export(tmp_path, greylist, "csv")

@@ -72,7 +72,7 @@ def read(sources: list[str], config: Path | None, progress: Callable[[str], None
 
 def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
     """Add the triplets of one file. Without a header, its columns are in the order of `_TITLES`."""
-    sheet = Sheet(lines, source, _TITLES, ["client", *_ADDRESSES], _is_client, default_separator=" ")
+    sheet = Sheet(lines, source, _TITLES, ["client", *_ADDRESSES], _is_client, separators="\t;,| ")
     if any(MAGIC in line for _, line in sheet.top):
         raise Rejected(f"{source} is a raftcluster export", subject=source, remedy="use `greylist import` to read it")
     if titles := sum(number < sheet.header_line for number, _ in sheet.top):
@@ -88,13 +88,13 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
             raise not_text(source, number)
         try:
             row = sheet.by_column(cells)
-            readings = [_possible_orders(row.get(name, "")) for name in _TIMES]
-            if any(len(each) > 1 for each in readings):
+            readings = [each for name in _TIMES if name in row and (each := _possible_orders(row[name]))]
+            if readings and any(len(each) > 1 for each in readings):
                 _triplet(_with_order(row, _DAY_FIRST))  # Any other fault is reported now.
                 ambiguous[number] = row
             else:
                 found.triplets.append(_triplet(row))
-            orders.update(each[0] for each in readings if len(each) == 1)
+            orders.update([each[0] for each in readings if len(each) == 1])
             has_more = has_more or any(cells[len(sheet.columns) :])
         except ROW_ERRORS as error:
             found.skip_row(f"{source} line {number}", error)

@@ -381,13 +381,11 @@ def _plain_kind(text: str, about: str) -> str | None:
 
     This is the fast path for most lines of a long list.
     """
-    if len(text) > NAME_BYTES:
-        return None
-    if about != rules.CLIENT:
-        return f"{about}-domain" if _PLAIN_DOMAIN.fullmatch(text) else None
     if "/" in text:
-        return rules.CLIENT if is_plain_network(text) else None
-    return rules.CLIENT_NAME if _PLAIN_DOMAIN.fullmatch(text) else None
+        return rules.CLIENT if about == rules.CLIENT and is_plain_network(text) else None
+    if len(text) > NAME_BYTES or not _PLAIN_DOMAIN.fullmatch(text):
+        return None
+    return rules.CLIENT_NAME if about == rules.CLIENT else f"{about}-domain"
 
 
 def _pattern(written: str, about: str) -> tuple[str, str]:
