@@ -45,7 +45,7 @@ CODES: dict[type[RaftclusterError], str] = {
         other-request other-secret out-of-order pin quorum-alive quorum-not-lost removed revision-mismatch
         slept-too-long token-exists token-expired token-name token-proof token-replayed token-revoked
         token-unknown token-used tombstone-other tombstone-unsigned too-large value working-member
-        wrong-bundle wrong-certificate quarantine-malware""",
+        wrong-bundle wrong-certificate quarantine-malware quarantine-banned quarantine-attempted""",
     Unavailable: """aborted catching-up chain-behind change-under-way endorsement-needed generation-under-way
         member-down no-cluster no-machine no-quorum not-enabled only-there renaming too-many-tokens""",
     Refusal: "machine-failed without-mail",

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftcluster.internal.incomplete import incomplete
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
@@ -13,6 +14,9 @@ from raftcluster.mail.quarantine.machine import (
 )
 from raftcluster.mail.quarantine.reasons import shown_reason
 from raftcluster.mail.quarantine.search.matching import original_address
+
+NO_ANSWER: Final = "it is not known whether the mail server has accepted it: look into its log"
+"""The end of the `detail` of a release without a quorum that got no answer. The cluster records it as `failed`."""
 
 
 class MessageSummary(NamedTuple):
@@ -55,6 +59,25 @@ class RecipientState(NamedTuple):
     claims: int
     deliveries: int
     detail: str
+
+    @property
+    def caution(self) -> str:
+        """A sentence to show before the message is released again, with `author` and `since`.
+
+        It is empty if no release was started, or if the recipient has the message.
+        """
+        if self.state == "delivered" or not self.since:
+            return ""
+        if self.state == "claimed" and time.time() * 1000 < self.until:
+            return "A release was started and has no result yet, so the mail may have arrived."
+        if self.state != "failed" or self.detail.endswith(NO_ANSWER):
+            return "A release was started, and it is not known whether the mail has arrived."
+        # Only the last attempt's outcome is stored.
+        return (
+            "A release has failed."
+            if self.claims == 1
+            else "A release has failed, but an earlier one may have arrived."
+        )
 
 
 class Details(NamedTuple):

@@ -34,7 +34,7 @@ from raftcluster.mail.quarantine.search.reading import (
     read_states,
     read_states_after,
 )
-from raftcluster.mail.quarantine.verdict import FilterVerdict, read_verdict
+from raftcluster.mail.quarantine.verdict import FilterVerdict, is_ban, read_verdict
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.search.index import SearchIndex
@@ -76,6 +76,11 @@ class FoundMessage(NamedTuple):
     """Why the message is held: the most severe field written by a filter, or else the application's reason, if any."""
     malware: bool | None
     """Whether a filter flagged the message as malware, or None if unknown. `Quarantine.is_malware` is definitive."""
+
+    @property
+    def is_banned(self) -> bool:
+        """Whether `why` reports a forbidden attachment. Only `release` with `banned=False` reads the whole header."""
+        return is_ban(self.why)
 
 
 class SearchPage(NamedTuple):
