@@ -18,13 +18,14 @@ import subprocess
 import sys
 import time
 import tomllib
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import datetime
 from email.message import EmailMessage
 from email.utils import formataddr, formatdate, parseaddr
-from functools import cached_property
+from functools import cache, cached_property, partial
 from itertools import islice
 from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
@@ -49,17 +50,25 @@ from raftcluster import (
     UnknownMessage,
     Worker,
 )
+from raftcluster.types import RecipientState
 
 OUTLINE_PREFIX: Final = "digest/outline/"
 """A key for each host, with the outline of its Postfix."""
 ROUND_PREFIX: Final = "digest/round/"
 """A key for each host, with its latest `Round`."""
+SURVEY_PREFIX: Final = "digest/survey/"
+"""A key for each host, with its latest `Survey`."""
 SENT_PREFIX: Final = "digest/sent/"
 """A key for each mailbox. It maps a host to the time before which a digest has listed the mail that this host held."""
 LEASE: Final = "digest"
 LEASE_SECONDS: Final = 30
 LEASE_WAIT_SECONDS: Final = 300
+OUTLINE_WAIT_SECONDS: Final = 3600
+"""How long after its own first run a host waits for those of the others. Some members never run this program."""
 POSTFIX_SECONDS: Final = 10
+PAGE_SECONDS: Final = 20
+"""How long a request waits for the node, and through it for the mail server."""
+ALIAS_DEPTH: Final = 20
 MIN_SECRET_BYTES: Final = 32
 LISTED_IN_MAIL: Final = 50
 LISTED_ON_PAGE: Final = 200
@@ -75,14 +84,16 @@ UNFINISHED: Final = "the round is not finished, and the next run continues it"
 OUTCOMES: Final = {
     "released": "Released to your mailbox.",
     "already": "Released earlier, so look in your mailbox.",
-    "claimed": "Another attempt to release it has not ended. Reload this page in two minutes to see the result.",
-    "unknown": "Perhaps released, so look in your mailbox before you try again.",
+    "attempted": "Not sent again, because of an earlier attempt. See the note below.",
+    "unknown": "Perhaps released, so look in your mailbox before you send it again.",
     "later": "Not released. Try again in a few minutes, and ask your administrator if that fails too.",
     "refused": "Not released, and trying again will not help. Ask your administrator.",
     "dangerous": "Not released, because it contains malware or a forbidden attachment.",
     "gone": "Not released, because it is no longer held.",
 }
 """What the page says about a message that was ticked."""
+UNSETTLED: Final = ("attempted", "unknown")
+"""The outcomes that a later result replaces. The page's address names their messages, and only counts the others."""
 PAGE_HEADERS: Final = {
     "Content-Security-Policy": (
         "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'"
@@ -95,6 +106,8 @@ PAGE_HEADERS: Final = {
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 log = logging.getLogger("digest")
+unreadable: set[str] = set()
+"""The tables that this run could not read. It does not try them again, because `postmap` takes a second to fail."""
 
 
 def ascii_domain(domain: str) -> str:
@@ -173,25 +186,38 @@ class Copy(NamedTuple):
     """A held message, for one of its recipients."""
 
     id: str
-    number: int
-    """The recipient's number, which `release` takes."""
+    recipient: RecipientState
+    """The recipient's number, and the state of the release to it."""
     address: str
     """The recipient as the holder's Postfix has recorded it."""
     mailbox: str | None
-    state: str
-    """The state of the release: `held`, `claimed`, `delivered` or `failed`."""
     holder: str
     """The name of the host that held the message."""
     captured: int
     sender: str
     subject: str
     is_banned: bool
-    """Whether amavis has found an attachment that the site forbids, such as a program."""
+    """Whether the search has seen that an attachment is one that the site forbids, such as a program."""
 
     @property
-    def arrival(self) -> str:
-        """The time at which the message was held, in this host's time zone."""
-        return f"{datetime.fromtimestamp(self.captured / 1000).astimezone():%Y-%m-%d %H:%M}"
+    def is_delivered(self) -> bool:
+        """Whether the mail server has accepted this copy."""
+        return self.recipient.state == "delivered"
+
+    @property
+    def tag(self) -> str:
+        """The random end of the id. It is short enough for a whole page of messages to fit into a URL."""
+        return self.id[-8:]
+
+    @property
+    def author(self) -> str:
+        """The name under which the audit trail records a release from the page."""
+        return f"digest {self.mailbox}"
+
+
+def local_time(ms: int) -> str:
+    """Format a time in this host's time zone."""
+    return f"{datetime.fromtimestamp(ms / 1000).astimezone():%Y-%m-%d %H:%M}"
 
 
 def visible(text: str) -> str:
@@ -211,8 +237,9 @@ def describe_sender(from_header: str, envelope: str) -> str:
     # A display name or a comment can look like an address, and a cut could leave only that. So all are shown, or none.
     choices = (header, ", ".join(addresses), "(a very long name)")
     header = next(each for each in choices if len(each) <= TEXT_CHARACTERS)
-    if not envelope or (addresses == [envelope] and envelope in header):
-        return header or "(no sender)"
+    if addresses == [envelope]:
+        return header
+    envelope = envelope or "no address (a bounce, or forged)"
     if len(envelope) > TEXT_CHARACTERS:
         envelope = "…" + envelope[1 - TEXT_CHARACTERS :]  # The domain is at the end.
     return f"{header}, sent by {envelope}" if header else envelope
@@ -225,10 +252,9 @@ def without_links(text: str) -> str:
 
 
 class Link(NamedTuple):
-    """What a link opens: the mail for an address, except that of the hosts at which it may be somebody else's."""
+    """What a link opens: the mail for an address, whichever host has held it."""
 
     address: str
-    unlike_hosts: Collection[str]
     signed: float
 
 
@@ -259,19 +285,19 @@ class HeldMail:
                     address = each.address.decode(errors="replace")
                     copy = Copy(
                         id=message.id,
-                        number=each.number,
+                        recipient=each,
                         address=address,
                         mailbox=self._settings.mailbox_of(address),
-                        state=each.state,
                         holder=message.node,
                         captured=message.captured,
                         sender=describe_sender(message.from_header, message.sender.decode(errors="replace")),
                         subject=shortened(visible(message.subject)) or "(no subject)",
-                        is_banned=message.why.lower().startswith("x-amavis-alert: banned"),
+                        is_banned=message.is_banned,
                     )
-                    # A message can name a mailbox twice, as ann@ and ann+shop@. One delivery is enough for both.
-                    if (name := copy.mailbox or address) not in copies or copy.state == "delivered":
-                        copies[name] = copy
+                    # A message can name a mailbox twice, as ann@ and ann+shop@. A release to either counts for both.
+                    name = copy.mailbox or address
+                    both = (copies.get(name, copy), copy)
+                    copies[name] = max(both, key=lambda one: (one.is_delivered, one.recipient.since))
                 yield from copies.values()
             if not (cursor := page.next):
                 return
@@ -283,28 +309,30 @@ class HeldMail:
         """
         mailbox = self._settings.mailbox_of(link.address)
         if mailbox and not self._settings.skips(mailbox):
-            for copy in self.copies(link.address, before):
-                if copy.mailbox == mailbox and copy.holder not in link.unlike_hosts:
-                    yield copy
+            yield from (copy for copy in self.copies(link.address, before) if copy.mailbox == mailbox)
 
     def link_seconds(self) -> float:
         """Return how long a link works. By default, it outlasts the mail that its digest lists."""
         return self._settings.link_days * 86400 or self._quarantine.settings().retention
 
-    def release(self, copy: Copy) -> str:
-        """Release a copy unless it is dangerous, and return a key of `OUTCOMES`."""
-        if copy.is_banned and copy.state != "delivered":
-            return "dangerous"
+    def release(self, copy: Copy, claims: int) -> str:
+        """Release a copy unless it is dangerous, and return a key of `OUTCOMES`.
+
+        `claims` is the number of earlier attempts that the user knows of.
+        """
+        number = copy.recipient.number
         try:
-            self._quarantine.release(copy.id, copy.number, author=f"digest {copy.mailbox}")
+            self._quarantine.release(copy.id, number, author=copy.author, banned=False, expect_claims=claims)
         except AlreadyDelivered:
             return "already"
         except Claimed:  # The other attempt may still fail, or its host may have died.
-            return "claimed"
+            return "attempted"
         except UnknownMessage:
             return "gone"
         except RaftclusterError as error:
-            if error.code == "quarantine-malware":  # A search result does not always know of it.
+            if error.code == "quarantine-attempted":
+                return "attempted"
+            if error.code in ("quarantine-malware", "quarantine-banned"):  # A search does not always know of them.
                 return "dangerous"
             log.warning("cannot release %s to %s: %s", copy.id, copy.mailbox, error)
             if isinstance(error, OutcomeUnknown):
@@ -325,20 +353,18 @@ class Links:
         self._signer = URLSafeTimedSerializer(secret, salt="digest", signer_kwargs={"digest_method": hashlib.sha256})
         self._settings = settings
 
-    def link_for(self, address: str, unlike_hosts: Iterable[str] = ()) -> str:
+    def link_for(self, address: str) -> str:
         """Return a new link."""
-        token = self._signer.dumps(" ".join([address, *sorted(unlike_hosts)]))
-        return f"{self._settings.url.rstrip('/')}/{token}/"
+        return f"{self._settings.url.rstrip('/')}/{self._signer.dumps(address)}/"
 
     def read(self, path: str) -> Link | None:
-        """Return what the link with this path opens, or None if it is forged."""
+        """Return what the link with this path opens, or None if it is forged or names no mailbox."""
         # The token ends the path, so `url` may have a path of its own, whether or not the proxy removes that.
         try:
-            text, signed = self._signer.loads(path.rstrip("/").rpartition("/")[2], return_timestamp=True)
+            address, signed = self._signer.loads(path.rstrip("/").rpartition("/")[2], return_timestamp=True)
         except BadData:
             return None
-        address, *unlike_hosts = text.split(" ")
-        return Link(address, unlike_hosts, signed.timestamp())
+        return Link(address, signed.timestamp()) if self._settings.mailbox_of(address) else None
 
 
 def run_postfix(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -373,21 +399,32 @@ def postconf_list(name: str) -> list[str]:
     return list_items(done.stdout)
 
 
+def look_up(tables: list[str], *keys: str) -> str:
+    """Return the value of the first key that is in Postfix's tables. Raises `LookupError` if one is unreadable."""
+    for key in keys:
+        for table in tables:
+            # Only Postfix's daemons may use its proxy, so the table is read directly.
+            done = (
+                None if table in unreadable else run_postfix("postmap", "-q", key, "--", table.removeprefix("proxy:"))
+            )
+            if done is None or "fatal:" in done.stderr:
+                unreadable.add(table)
+                raise LookupError(table)
+            if done.stdout:
+                return done.stdout.strip()
+    return ""
+
+
 def is_listed(domain: str, items: list[str]) -> bool:
     """Return whether one of Postfix's lists has an ASCII domain, in either spelling. The first match decides."""
     spellings = {domain}
     with suppress(idna.IDNAError):
         spellings.add(idna.decode(domain))
     for item in items:
-        # Only Postfix's daemons may use its proxy, so the table is read directly.
-        pattern = item.removeprefix("!").removeprefix("proxy:")
-        if ":" in pattern:
-            lookups = [run_postfix("postmap", "-q", each, "--", pattern) for each in spellings]
-            is_match = any(each.stdout for each in lookups)
-        else:
-            is_match = pattern.lower() in spellings
-        if is_match:
-            return not item.startswith("!")
+        pattern = item.removeprefix("!")
+        with suppress(LookupError):  # The setting `domains` stands in for such a table.
+            if look_up([pattern], *spellings) if ":" in pattern else pattern.lower() in spellings:
+                return not item.startswith("!")
     return False
 
 
@@ -396,22 +433,78 @@ class Postfix:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._is_own: dict[str, bool] = {}
-        self._lists = [postconf_list(name) for name in ("mydestination", "virtual_mailbox_domains", "relay_domains")]
-        destinations, _, relayed = self._lists
-        relayed = sorted(set(relayed) - set(destinations))
-        self.outline = {"relays": relayed, "has_aliases": bool(postconf_list("virtual_alias_maps"))}
+        self._list = cache(postconf_list)
+        self._has = cache(lambda name, domain: is_listed(domain, self._list(name)))
+        self.relays = sorted(set(self._list("relay_domains")) - set(self._list("mydestination")))
+        self.outline = {"relays": self.relays, "has_aliases": bool(self._list("virtual_alias_maps"))}
         """What tells a backup MX from its primary. Hosts with equal outlines are alike."""
 
     def serves(self, domain: str) -> bool:
         """Return whether a domain is the site's. A link must not follow a forward to another site."""
-        if domain not in self._is_own:
-            self._is_own[domain] = (
-                domain in self._settings.domains
-                or any(is_listed(domain, each) for each in self._lists)
-                or domain == self._name
-            )
-        return self._is_own[domain]
+        return (
+            domain in self._settings.domains
+            or any(self._has(name, domain) for name in ("mydestination", "virtual_mailbox_domains", "relay_domains"))
+            or domain == self._name
+        )
+
+    def objection(self, address: str, *, is_relayed: bool = False) -> str:
+        """Return why mail to an address may not reach exactly one person of the site, or "" if it does.
+
+        The mail comes through the port for released mail, or from another host if it `is_relayed`.
+        """
+        virtual = self._list("virtual_alias_maps") if is_relayed else self._aliases_at_port
+        try:
+            for hop in range(ALIAS_DEPTH):
+                # Several addresses or an `:include:` are no mailbox. A command or a file can look like one.
+                if not (mailbox := self._settings.mailbox_of(address)) or (hop and address.startswith(("|", "/"))):
+                    break
+                name, _, domain = mailbox.rpartition("@")
+                if target := self._target(self._settings.without_extension(address), domain, virtual):
+                    address, virtual = target, self._list("virtual_alias_maps")
+                elif self._is_mailing_list(name, domain) or (hop and not self.serves(domain)):
+                    break
+                else:
+                    return ""
+        except LookupError as error:
+            return f"may be aliases in {error}, which this user cannot read"
+        return "are lists, or aliases that do not lead to one mailbox of the site"
+
+    def _target(self, address: str, domain: str, virtual: list[str]) -> str:
+        """Return what an alias stands for, or "" if the address is none. As in Postfix, virtual aliases come first."""
+        name, _, spelled = address.rpartition("@")
+        is_local = self._has("mydestination", domain)
+        if virtual:
+            origin = "".join(self._list("myorigin")).lower()
+            keys = [address, name, f"@{spelled}"] if is_local or domain == origin else [address, f"@{spelled}"]
+            target = look_up(virtual, *keys) or address
+            target = name + target if target.startswith("@") else target if "@" in target else f"{target}@{origin}"
+            if target.lower() != address:
+                return target
+        if is_local and "".join(self._list("local_transport")).startswith("local"):
+            target = look_up(self._list("alias_maps"), name).removeprefix("\\") or address
+            target = target if "@" in target else f"{target}@{spelled}"
+            if target.lower() != address:
+                return target
+        return ""
+
+    def _is_mailing_list(self, name: str, domain: str) -> bool:
+        """Return whether a list's address for requests (RFC 2142) has a transport of its own, as with Mailman 3."""
+        tables = self._list("transport_maps")
+        with suppress(LookupError):  # A transport, unlike an alias, usually leads to the same mailbox.
+            if transport := look_up(tables, f"{name}-request@{domain}"):
+                return transport != look_up(tables, f"{name}-anything@{domain}")
+        return False
+
+    @cached_property
+    def _aliases_at_port(self) -> list[str]:
+        """The tables of virtual aliases at the port for released mail. Usually, held mail has passed them already."""
+        options = run_postfix("postconf", "-xP").stdout
+        port = dict(re.findall(rf"(?m)^(?:\S*:)?{self._settings.smtp_port}/inet/(\w+) =(.*)", options))
+        if "no_address_mappings" in port.get("receive_override_options", ""):
+            return []
+        cleanup = re.escape(port.get("cleanup_service_name", "cleanup").strip())
+        own = re.search(rf"(?m)^{cleanup}/unix/virtual_alias_maps =(.*)", options)
+        return list_items(own[1]) if own else self._list("virtual_alias_maps")
 
     @cached_property
     def _name(self) -> str:
@@ -459,6 +552,15 @@ class Round(msgspec.Struct):
     is_finished: bool = False
 
 
+class Survey(msgspec.Struct):
+    """What a host's aliases say about the addresses for which unlike hosts hold mail, and may relay a digest to it."""
+
+    until: int = 0
+    """The survey covers the mail that arrived before this time, in ms of cluster time."""
+    objections: dict[str, str] = {}
+    """The reason why a mailbox must get no digest."""
+
+
 class Sender:
     """One run of the command `send`.
 
@@ -482,6 +584,10 @@ class Sender:
         """The other members to which this host has a link."""
         self._unlike: set[str] = set()
         """The members that are not known to be like this host."""
+        self._awaited: set[str] = set()
+        """The members whose first run this round waits for."""
+        self._primaries: list[tuple[str, Callable[[str], bool], Survey]] = []
+        """The unlike members, each with a test for the domains that this host may relay to it, and with its survey."""
 
     def run(self) -> bool:
         """Send what remains of this period's digests. Return False if one has failed for a reason that may pass."""
@@ -499,11 +605,12 @@ class Sender:
                 revision = self._store(round_key, current, revision)
             if current.is_finished:
                 return True
-            self._look_at_cluster()
+            self._look_at_cluster(now)
             by_mailbox: dict[str, list[Copy]] = defaultdict(list)
             for copy in HeldMail(worker, self._settings).copies():
-                if copy.state != "delivered":
+                if not copy.is_delivered:
                     by_mailbox[copy.mailbox or copy.address].append(copy)
+            self._survey(by_mailbox.values(), now)
             try:
                 for mailbox, copies in sorted(by_mailbox.items()):
                     lease.check()
@@ -515,12 +622,29 @@ class Sender:
             self._forget_all_but(by_mailbox, current.until)
         return not self._has_failed
 
-    def _look_at_cluster(self) -> None:
+    def _look_at_cluster(self, now: int) -> None:
         members = self._worker.status()["members"]
         self._members = {each["name"] for each in members}
         self._reachable = {each["name"] for each in members if each["linked"]} - {self._worker.name}
         outlines = {name: self._stored(OUTLINE_PREFIX + name, dict, None)[0] for name in self._members}
         self._unlike = {name for name in self._members if outlines[name] != self._postfix.outline}
+        own = self._worker.config.entry(OUTLINE_PREFIX + self._worker.name)
+        if own and now < own.time + 1000 * OUTLINE_WAIT_SECONDS:
+            self._awaited = {name for name in self._unlike if outlines[name] is None}
+        for name in sorted(self._unlike):
+            if outlines[name] is not None or name in self._awaited:
+                relays = [each for each in self._postfix.relays if each not in (outlines[name] or {}).get("relays", ())]
+                survey = self._stored(SURVEY_PREFIX + name, Survey, Survey())[0]
+                self._primaries.append((name, cache(partial(is_listed, items=relays)), survey))
+
+    def _survey(self, mailboxes: Iterable[list[Copy]], now: int) -> None:
+        """Tell a backup MX which of its addresses are not a person's. It cannot see this host's aliases."""
+        foreign = [each for copies in mailboxes for each in copies if each.holder in self._unlike]
+        if addresses := {each.mailbox: each.address for each in foreign if each.mailbox}:
+            found = {name: self._postfix.objection(address, is_relayed=True) for name, address in addresses.items()}
+            key = SURVEY_PREFIX + self._worker.name
+            survey = Survey(now, {name: objection for name, objection in found.items() if objection})
+            self._store(key, survey, self._stored(key, Survey, None)[1])
 
     def _serve(self, mailbox: str, copies: list[Copy], until: int) -> None:
         """Send a mailbox its digest if one is due, or record why not."""
@@ -536,10 +660,16 @@ class Sender:
             self._left_out[f"are left to {', '.join(holders)}"].append(mailbox)
         if not (due := [each for each in due if each.holder not in self._unlike]):
             return
+        if not self._awaited.isdisjoint(holders):  # They may turn out to be alike, and one digest then lists all.
+            self._awaits_other_host = True
+            return
         # Postfix's tables may have only one spelling of an international domain, so this host's own record comes first.
         usable = [each for each in copies if each.holder not in self._unlike | self._reachable]
         usable.sort(key=lambda each: each.holder != self._worker.name)
         domain = mailbox.rpartition("@")[2]
+        surveys = {name: survey for name, is_relayed, survey in self._primaries if is_relayed(domain)}
+        behind = {name for name, survey in surveys.items() if survey.until <= min(each.captured for each in due)}
+        objections = [survey.objections[mailbox] for survey in surveys.values() if mailbox in survey.objections]
         if due[0].mailbox is None:
             self._left_out["have an address that Postfix could route elsewhere"].append(mailbox)
         elif self._settings.skips(mailbox):
@@ -549,6 +679,11 @@ class Sender:
             self._awaits_other_host |= self._postfix.serves(domain)  # That host may die before it sends.
         elif not self._postfix.serves(domain):
             self._left_out["are in a domain that neither Postfix nor `domains` names as the site's"].append(mailbox)
+        elif behind and (behind & self._reachable or behind == set(surveys)):  # One primary stands in for another.
+            self._left_out[f"wait for a check of the aliases at {', '.join(sorted(behind))}"].append(mailbox)
+            self._awaits_other_host = True
+        elif objection := next(iter(objections), "") or self._postfix.objection(usable[0].address):
+            self._left_out[objection].append(mailbox)
         elif self._submit(self._settings.without_extension(usable[0].address), due):
             # A host that dies just here causes a duplicate. Storing first would lose that digest instead.
             for name in (self._members - self._unlike) | {each.holder for each in due}:
@@ -557,7 +692,7 @@ class Sender:
             self._store(sent_key(mailbox), listed, revision)
 
     def _submit(self, address: str, copies: list[Copy]) -> bool:
-        mail = compose(self._settings, address, copies, self._links.link_for(address, self._unlike))
+        mail = compose(self._settings, address, copies, self._links.link_for(address))
         error = self._postfix.submit(mail, address)
         if error is None:
             self._sent += 1
@@ -613,17 +748,28 @@ def compose(settings: Settings, address: str, copies: list[Copy], link: str) -> 
     mail["Message-ID"] = f"<digest.{name}@{settings.sender_address.partition('@')[2]}>"
     mail["Auto-Submitted"] = "auto-generated"
     entries = [
-        f"{copy.arrival}\n  From:    {without_links(copy.sender)}\n  Subject: {without_links(copy.subject)}"
+        f"{local_time(copy.captured)}\n  From:    {without_links(copy.sender)}\n"
+        f"  Subject: {without_links(copy.subject)}"
         for copy in copies[:LISTED_IN_MAIL]
     ]
     if len(copies) > LISTED_IN_MAIL:
         entries.append(f"And {len(copies) - LISTED_IN_MAIL} more.")
     introduction = (
         f"The spam filter has held mail for {address}. To get any of it, open this page:\n\n{link}\n\n"
-        "Do not forward this link. Anyone who has it can see what is held for you."
+        "Do not forward this link. Anyone who has it can see what is held for you.\n\n"
+        "The senders below can be forged."
     )
     mail.set_content("\n\n".join([introduction, *entries]) + "\n", cte="quoted-printable")
     return mail
+
+
+def call_until[T](end: float, function: Callable[[], T]) -> T:
+    """Return the result of a call, or raise `TimeoutError` at the monotonic time `end`. The call then goes on."""
+    pool = ThreadPoolExecutor(1)
+    try:
+        return pool.submit(function).result(end - time.monotonic())
+    finally:
+        pool.shutdown(wait=False)
 
 
 def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
@@ -631,6 +777,7 @@ def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
     app = FastAPI(openapi_url=None)
     held = HeldMail(worker, settings)
     templates = jinja2.Environment(loader=jinja2.FileSystemLoader(Path(__file__).parent), autoescape=True)
+    templates.filters["local_time"] = local_time
 
     def page(status: int, **values: object) -> HTMLResponse:
         return HTMLResponse(templates.get_template("page.html").render(values), status, PAGE_HEADERS)
@@ -648,33 +795,52 @@ def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
     def show(path: str, request: Request, before: str = "") -> HTMLResponse:
         """Show the held mail, and what a release has done. Link scanners open this, so it changes nothing."""
         query = request.query_params
-        outcomes = [(key, query[key], OUTCOMES[key]) for key in OUTCOMES if re.fullmatch("[0-9]+", query.get(key, ""))]
-        report = {"outcomes": outcomes, "is_unticked": "unticked" in query}
+        counts = {key: int(query[key]) for key in OUTCOMES if re.fullmatch("[0-9]{1,4}", query.get(key, ""))}
+        report = {"counts": counts, "texts": OUTCOMES, "is_unticked": "unticked" in query}
+        end = time.monotonic() + PAGE_SECONDS
         try:
-            if not (link := open_link(path)):
+            if not (link := call_until(end, partial(open_link, path))):
                 return refuse_link()
-            copies = list(islice(held.copies_for(link, before), LISTED_ON_PAGE + 1))
-        except RaftclusterError as error:
-            log.warning("cannot list held mail: %s", error)
+            copies = call_until(end, lambda: list(islice(held.copies_for(link, before), LISTED_ON_PAGE + 1)))
+        except (RaftclusterError, TimeoutError) as error:
+            log.warning("cannot list held mail: %s", str(error) or "the node does not answer")
+            counts |= {key: query[key].count(".") + 1 for key in UNSETTLED if key in query}
             return page(503, **report, problem="The list is not available. Try again in a few minutes.")
         listed = copies[:LISTED_ON_PAGE]
+        for key in UNSETTLED:
+            counts[key] = sum(copy.tag in query.get(key, "") for copy in listed if not copy.is_delivered)
         return page(200, **report, mailbox=link.address, copies=listed, before=before, has_more=copies != listed)
 
     @app.post("/{path:path}")
     def release(path: str, message: Annotated[list[str] | None, Form()] = None, before: str = "") -> Response:
-        """Release the ticked messages. None is ticked in advance, because some scanners also submit forms."""
-        chosen = set(message or ())
+        """Release the ticked messages. None is ticked in advance, because some scanners also submit forms.
+
+        Each is named by its id. A box that confirms a further attempt adds a colon and the number of earlier ones.
+        """
+        ticked = (re.fullmatch(r"(\w+)(?::([0-9]{1,9}))?", each) for each in message or ())
+        chosen = {each[1]: int(each[2] or 0) for each in ticked if each}
+        end = time.monotonic() + PAGE_SECONDS
         try:
-            if not (link := open_link(path)):
+            if not (link := call_until(end, partial(open_link, path))):
                 return refuse_link()
             # The form only selects among the mailbox's own copies.
-            own = {copy.id: copy for copy in held.copies_for(link) if copy.id in chosen}
-        except RaftclusterError as error:
-            log.warning("cannot list held mail: %s", error)
+            own = call_until(end, lambda: [copy for copy in held.copies_for(link) if copy.id in chosen])
+        except (RaftclusterError, TimeoutError) as error:
+            log.warning("cannot list held mail: %s", str(error) or "the node does not answer")
             return page(503, problem="Nothing was released, because the list is not available. Try again later.")
-        outcomes = Counter(held.release(own[each]) if each in own else "gone" for each in sorted(chosen))
+        outcomes: dict[str, list[str]] = defaultdict(list)
+        if gone := chosen.keys() - {copy.id for copy in own}:
+            outcomes["gone"] += gone
+        for copy in reversed(own):
+            try:
+                is_late = time.monotonic() >= end
+                outcome = "later" if is_late else call_until(end, partial(held.release, copy, chosen[copy.id]))
+            except TimeoutError:
+                outcome = "unknown"
+            outcomes[outcome].append(copy.tag)
+        summary = {key: ".".join(tags) if key in UNSETTLED else len(tags) for key, tags in outcomes.items()}
         # After the redirect, a reload shows the present state and does not send the form again.
-        query = {**(outcomes or {"unticked": 1}), **({"before": before} if before else {})}
+        query = {**(summary or {"unticked": 1}), **({"before": before} if before else {})}
         return RedirectResponse(f"?{urlencode(query)}", 303, PAGE_HEADERS)
 
     return app

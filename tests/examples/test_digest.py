@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import html
+import os
 import re
 import subprocess
 import threading
 import time
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain
+from types import SimpleNamespace
 
 import httpx
 import msgspec
@@ -33,6 +36,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 ANN, BOB, CAT = (f"{name}@example.org" for name in ("ann", "bob", "cat"))
 INFECTED = b"X-Virus-Status: Infected (Test)\r\n"
+BANNED = b"X-Amavis-Alert: BANNED, message contains .exe\r\n"
+PADDING = (b"X-Padding: " + b"x" * 900 + b"\r\n") * 100
+"""More header fields than a search reads."""
 
 
 @pytest.fixture(autouse=True)
@@ -50,7 +56,7 @@ def main_cf(tmp_path, monkeypatch):
     """Give the digest a main.cf of the test's own, in case this machine has Postfix."""
     file = tmp_path / "postfix/main.cf"
     file.parent.mkdir()
-    file.write_text("mydestination =\n")
+    configure_postfix(file, "mydestination =\n")
     monkeypatch.setenv("MAIL_CONFIG", str(file.parent))
     return file
 
@@ -90,6 +96,23 @@ def notices(page):
 
 def said(outcome, count="1 message"):
     return ("status" if outcome in ("released", "already") else "alert", f"{count}: {digest.OUTCOMES[outcome]}")
+
+
+def cautions(page):
+    """Return what a page says about earlier releases."""
+    return [" ".join(each.split()) for each in re.findall(r'(?s)<span class="caution">(.*?)</span>', page.text)]
+
+
+def confirmations(page):
+    """Return the form that confirms each further release which a page offers."""
+    return {"message": re.findall(r'name="message" value="(\w+:\d+)"', page.text)}
+
+
+def configure_postfix(main_cf, main, master=""):
+    """Write the files with an old date, because Postfix's programs pause after a change."""
+    for file, text in ((main_cf, main), (main_cf.with_name("master.cf"), master)):
+        file.write_text(text)
+        os.utime(file, (1e9, 1e9))
 
 
 def subjects(site):
@@ -139,18 +162,83 @@ def test_digest_goes_through_a_host_that_has_held_mail_for_the_address(three_hos
     assert subjects(site) == [(ANN, ["one"])]
 
 
-def test_backup_mx_has_its_own_digest_and_link(three_hosts, monkeypatch):
-    """The backup's digest passes the primary's aliases, so its readers are not only the owner of the mailbox."""
+def test_first_day_has_one_digest_for_the_mail_of_all_hosts(tmp_path):
+    with digest_site(tmp_path, 3) as site:
+        messages = [site.hold(f"at{node}", ANN, node=node) for node in range(3)]
+        for node in (0, 1, 2) * 2:
+            assert site.send(node)
+        assert subjects(site) == [(ANN, ["at2", "at1", "at0"])]
+        assert boxes(browser(site).get(link_in(site.sent()[0])).text) == messages[::-1]
+
+
+def test_host_that_never_runs_the_program_delays_a_digest_only_once(tmp_path):
+    with digest_site(tmp_path, 2) as site:
+        messages = [site.hold("own", ANN, BOB), site.hold("other", ANN, node=1)]
+        site.send()
+        assert subjects(site) == [(BOB, ["own"])]
+        site.cluster.advance(digest.OUTLINE_WAIT_SECONDS)
+        site.send()
+        assert subjects(site)[1:] == [(ANN, ["own"])]
+        assert boxes(browser(site).get(link_in(site.sent()[1])).text) == messages[::-1]
+
+
+@pytest.mark.root
+def test_backup_mx_sends_a_digest_once_the_primary_has_checked_its_aliases(three_hosts, main_cf, caplog):
+    def send(node):
+        primary = "mydestination = example.org\nalias_maps = inline:{ announce=|/usr/bin/list-manager }\n"
+        configure_postfix(main_cf, "mydestination =\nrelay_domains = example.org\n" if node == 1 else primary)
+        assert site.send(node)
+
     site = three_hosts
-    messages = [site.hold("primary", ANN), site.hold("backup", ANN, node=1)]
-    with monkeypatch.context() as patch:
-        patch.setattr(digest, "postconf_list", lambda name: ["example.org"] if name == "relay_domains" else [])
-        site.send(1)
-    site.send(0)
-    assert subjects(site) == [(ANN, ["backup"]), (ANN, ["primary"])]
-    assert [boxes(browser(site).get(link_in(mail)).text) for mail in site.sent()] == [messages[1:], messages[:1]]
-    browser(site).post(link_in(site.sent()[0]), data={"message": messages[0]})
-    assert site.releases.sessions == []
+    messages = [site.hold("primary", ANN), site.hold("backup", ANN, "announce@example.org", node=1)]
+    send(1)
+    assert (site.sent(), "2 wait for a check of the aliases" in caplog.text) == ([], True)
+    for node in (0, 2, 1):
+        send(node)
+    assert subjects(site) == [(ANN, ["primary"]), (ANN, ["backup"])]
+    assert [boxes(browser(site).get(link_in(mail)).text) for mail in site.sent()] == [messages[::-1]] * 2
+
+
+@pytest.mark.root
+def test_only_addresses_that_lead_to_one_person_get_a_digest(site, main_cf, caplog):
+    people = {"root": "ann", "postmaster": "root", "self": "self", "escaped": "\\ann", "full": "Bob+x@example.org"}
+    others = {
+        "pipe": "|/usr/bin/list-manager",
+        "quoted": '"|/usr/bin/list-manager post"',
+        "file": "/var/mail/archive",
+        "included": ":include:/etc/members",
+        "team": "ann, bob",
+        "indirect": "team",
+        "abroad": "ann@example.net",
+        "loop": "pool",
+        "pool": "loop",
+    }
+    aliases = ", ".join(f"{{ {name} = {target} }}" for name, target in (people | others).items())
+    configure_postfix(
+        main_cf,
+        f"mydestination = example.org\nmyorigin = example.org\nalias_maps = inline:{{ {aliases} }}\n"
+        "virtual_alias_maps = inline:{ info@example.org=root, { sales@example.org = ann, bob }, news=pipe }\n"
+        "transport_maps = inline:{ talk@example.org=lmtp:lists, talk-request@example.org=lmtp:lists }\n",
+    )
+    wanted, unwanted = ["ann", "info", *people], ["sales", "news", "talk", *others]
+    site.hold("one", *(f"{name}@example.org" for name in (*wanted, *unwanted, "pipe+x")))
+    assert site.send()
+    assert recipients_at(site.digests) == sorted(f"{name}@example.org" for name in wanted)
+    assert f"{len(unwanted)} are lists, or aliases that do not lead to one mailbox" in caplog.text
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("options", "expands"),
+    [("receive_override_options=no_address_mappings", False), ("cleanup_service_name=own", False), ("x=y", True)],
+)
+def test_unreadable_aliases_stop_a_digest_only_if_it_would_pass_them(site, main_cf, caplog, options, expands):
+    master = f"127.0.0.1:{site.digests.port} inet n - n - - smtpd -o {options}\n"
+    master += "own unix n - n - 0 cleanup -o virtual_alias_maps=\n"
+    configure_postfix(main_cf, f"mydestination =\nvirtual_alias_maps = hash:{main_cf.parent}/absent\n", master)
+    site.hold("one", ANN)
+    assert site.send()
+    assert (recipients_at(site.digests), "cannot read" in caplog.text) == ([] if expands else [ANN], expands)
 
 
 def test_later_mail_is_listed_once_in_the_next_period(site):
@@ -257,11 +345,12 @@ def test_domains_are_taken_from_postfix(site, main_cf):
     folder = main_cf.parent
     (folder / "list").write_text("# not.example\nfile.example\n")
     (folder / "table").write_text("table.example OK\nbücher.example OK\nexcepted.example OK\n")
-    main_cf.write_text(
-        "compatibility_level = 3.6\nmyhostname = MX1.example.org\n"
+    configure_postfix(
+        main_cf,
+        "compatibility_level = 3.6\nmyhostname = MX1.example.org\nalias_maps =\n"
         f"mydestination = $myhostname, localhost {folder}/list\n"
         f"virtual_mailbox_domains = !excepted.example, proxy:texthash:{folder}/table, hash:{folder}/absent\n"
-        "relay_domains = inline:{ inline.example=x, { relay.example = y } }\n"
+        "relay_domains = inline:{ inline.example=x, { relay.example = y } }\n",
     )
     own = ["mx1.example.org", "localhost", "xn--bcher-kva.example"]
     own += [f"{name}.example" for name in ("file", "table", "inline", "relay")]
@@ -377,18 +466,23 @@ def test_malware_is_neither_listed_nor_released(site):
 
 
 def test_malware_that_the_search_misses_is_not_released(site):
-    # A search reads only the beginning of a header.
-    message = site.hold("virus", ANN, header=(b"X-Padding: " + b"x" * 900 + b"\r\n") * 300 + INFECTED)
+    message = site.hold("virus", ANN, header=PADDING + INFECTED)
     assert site.cluster[0].quarantine.describe(message).malware is None
     assert "contains malware" in browser(site).post(site.links.link_for(ANN), data={"message": message}).text
     assert site.releases.sessions == []
 
 
 def test_banned_attachment_is_listed_but_not_released(site):
-    message = site.hold("program", ANN, header=b"X-Amavis-Alert: BANNED, message contains .exe\r\n")
+    message = site.hold("program", ANN, header=BANNED)
     page = browser(site).post(site.links.link_for(ANN), data={"message": message})
     assert (notices(page), boxes(page.text)) == ([said("dangerous")], [])
     assert "Has a forbidden attachment" in page.text
+    assert site.releases.sessions == []
+
+
+def test_banned_attachment_that_the_search_misses_is_not_released(site):
+    message = site.hold("program", ANN, header=PADDING + BANNED)
+    assert notices(browser(site).post(site.links.link_for(ANN), data={"message": message})) == [said("dangerous")]
     assert site.releases.sessions == []
 
 
@@ -421,7 +515,8 @@ def test_double_click_delivers_once(site):
     site.releases.before["."] = click_again
     assert notices(browser(site).post(link, data=form)) == [said("released")]
     pages.append(browser(site).post(link, data=form))
-    assert [notices(page) for page in pages] == [[said("claimed")], [said("already")]]
+    assert [notices(page) for page in pages] == [[said("attempted")], [said("already")]]
+    assert notices(browser(site).get(pages[0].url)) == [], "the notice leaves once the result has come"
     assert boxes(pages[1].text) == []
     assert recipients_at(site.releases) == [ANN]
     site.send()
@@ -433,10 +528,56 @@ def test_failed_release_says_whether_to_repeat_it(site, answer, outcome):
     form, link = {"message": site.hold("one", ANN)}, site.links.link_for(ANN)
     site.releases.answers["RCPT"] = answer
     page = browser(site).post(link, data=form)
-    assert (notices(page), "The last release failed" in page.text) == ([said(outcome)], True)
+    assert notices(page) == [said(outcome)]
+    assert cautions(page)[0].startswith("A release has failed. (you, 20")
     site.releases.answers.clear()
-    assert notices(browser(site).post(link, data=form)) == [said("released")]
+    assert notices(browser(site).post(link, data=form)) == [said("attempted")]
+    assert notices(browser(site).post(link, data=confirmations(page))) == [said("released")]
     assert recipients_at(site.releases) == [ANN]
+
+
+def test_uncertain_release_is_shown_and_each_repetition_needs_a_confirmation(site):
+    client, link = browser(site), site.links.link_for(ANN)
+    message = site.hold("one", ANN, "ann+shop@example.org")
+    site.releases.answers["."] = ""
+    with pytest.raises(RaftclusterError):
+        site.cluster[0].quarantine.release(message, 2, author="Kim")
+    site.cluster.advance(121)
+    page = client.post(link, data={"message": message})
+    assert (notices(page), boxes(page.text)) == ([said("attempted")], [])
+    assert re.fullmatch(r"A release was started.* \(Kim, [\d-]+ \d\d:\d\d\)", *cautions(page))
+    assert len(site.releases.taken) == 1
+    assert notices(client.post(link, data=confirmations(page))) == [said("unknown")]
+    site.cluster.advance(121)
+    assert notices(client.post(link, data=confirmations(page))) == [said("attempted")]
+    assert len(site.releases.taken) == 2
+
+
+def test_page_answers_while_the_mail_server_hangs(site, monkeypatch):
+    form, link = {"message": [site.hold("one", ANN), site.hold("two", ANN)]}, site.links.link_for(ANN)
+    has_answered, call_until = threading.Event(), digest.call_until
+
+    def time_out_at_the_final_dot(end, function):
+        if getattr(function, "func", function).__name__ != "release":
+            return call_until(end, function)
+        try:
+            return call_until(0, function)
+        finally:
+            eventually(lambda: site.releases.taken)
+            patch.setattr(digest, "time", SimpleNamespace(time=time.time, monotonic=lambda: next(clock)))
+
+    # The clock passes the request's deadline once, and is right again for the next request.
+    clock = chain([float("inf")], iter(time.monotonic, None))
+    site.releases.before["."] = lambda: has_answered.wait(PATIENCE_SECONDS)
+    with monkeypatch.context() as patch:
+        patch.setattr(digest, "call_until", time_out_at_the_final_dot)
+        page = browser(site).post(link, data=form)
+    has_answered.set()
+    assert notices(page) == [said("unknown"), said("later")]
+    assert "has no result yet" in cautions(page)[0]
+    eventually(lambda: "<b>Released</b>" in browser(site).get(link).text)
+    assert notices(browser(site).get(page.url)) == [said("later")]
+    assert len(site.releases.sessions) == 1
 
 
 def test_link_outlasts_the_next_digest_until_it_expires(site):
@@ -524,6 +665,16 @@ def test_hostile_sender_stays_text(site, origin):
     page = browser(site).get(link_in(mail)).text
     assert boxes(page) == [message]
     assert not re.search("<b>|\u202e", page)
+
+
+@pytest.mark.parametrize("header", ["Your Bank", "Your Bank <service@bank.example>", "Your Bank <>"])
+def test_missing_envelope_sender_is_shown(site, header):
+    site.hold("one", ANN, header=f"From: {header}\r\n".encode(), sender=b"")
+    site.send()
+    (mail,) = site.sent()
+    for text in (mail.get_content().replace("[.]", "."), html.unescape(browser(site).get(link_in(mail)).text)):
+        assert f"{header}, sent by no address (a bounce, or forged)" in text
+        assert "can be forged" in text
 
 
 @pytest.mark.parametrize("length", [0, 90, 900, 5000])

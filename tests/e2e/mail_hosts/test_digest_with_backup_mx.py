@@ -57,6 +57,6 @@ def test_every_recipient_gets_one_digest_or_is_named(tmp_path):
         pair.wait_for_queues()
         # Arrivals are filed under the first word of their subject, which is the number of held messages.
         assert [each.recipient for each in pair.take_arrivals("1")] == [ANN, BOB, CARL, DORA, EVA]
-        assert all(each in runs[0].stderr for each in ("sent 4 of 6", ABROAD, f"left to mx2: {INFO}"))
+        assert all(each in runs[0].stderr for each in ("sent 3 of 6", ABROAD, f"left to mx2: {INFO}", f"at mx2: {EVA}"))
         assert "bounced" not in pair.primary.log() + pair.backup.log()
         assert len(pair.held()) == 2, "no digest is held"
