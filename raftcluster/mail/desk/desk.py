@@ -12,6 +12,7 @@ import asyncio
 import inspect
 import json
 import re
+import threading
 import time
 import unicodedata
 from collections.abc import Callable
@@ -36,7 +37,7 @@ from raftcluster.mail.quarantine.api import QUARANTINE_PAGE, Quarantine
 from raftcluster.mail.quarantine.copies.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
-from raftcluster.mail.quarantine.release import MALWARE
+from raftcluster.mail.quarantine.release import ATTEMPTED, BANNED, MALWARE
 from raftcluster.mail.quarantine.results import RecipientState
 from raftcluster.mail.quarantine.search.matching import Terms, original_address, to_terms
 from raftcluster.mail.quarantine.search.search import FoundMessage
@@ -48,6 +49,10 @@ DESK_REQUESTS: Final = 8
 
 The same limit applies separately to the mail log searches that a node runs for other members.
 """
+DESK_RELEASE_SECONDS: Final = 20.0
+"""How long a request waits for the outcome of a release. The release goes on, and a later search shows its state."""
+DESK_RELEASES: Final = 16
+"""Maximum number of the help desk's releases in progress, including those for which no request waits any more."""
 DESK_ROWS: Final = 100
 """Number of result rows after which a request returns. The page's next request continues the search."""
 DESK_SEARCH_SECONDS: Final = 1.0
@@ -65,6 +70,8 @@ log = get_logger("raftcluster.web")
 
 _TERM_CHARACTERS: Final = 320
 _EXTENSION: Final = re.compile(r"(?<=[^+@\s])\+[^@\s]*(?=@)")
+_ARGUMENT_TYPES: Final = {"number": int, "claims": int, "banned": bool}
+"""The arguments of calls that are not strings."""
 _MALFORMED: Final = "The server does not understand this request. Reload the page."
 _CUT_OFF: Final = (
     "This server is cut off from the others, so their latest mail may be missing. "
@@ -73,7 +80,8 @@ _CUT_OFF: Final = (
 _CUT_SHORT: Final = "So much mail matches that older mail is missing. Type both the sender and the recipient."
 _ERROR_MESSAGES: Final[dict[type[RaftclusterError], str]] = {
     UnknownMessage: "This mail is no longer held: it has expired or was discarded.",
-    Claimed: "This mail is being released right now. Search again in two minutes.",
+    Claimed: "A release of this mail was started and has no result yet, so it was not sent again. "
+    "Search again in two minutes.",
     DeliveryDeferred: "The mail server cannot accept it right now; the mail is still held. Try again in a few minutes, "
     "and tell the mail administrator if this continues.",
     DeliveryFailed: "The mail server has refused this mail or cannot read it; the mail is still held. "
@@ -114,6 +122,7 @@ class Desk:
         self._quarantine = quarantine
         self._status = status
         self._running = 0
+        self._releases = threading.BoundedSemaphore(DESK_RELEASES)
         self._recent = recent
         self._unfinished = UnfinishedSearches()
         self._duty_cycle = DutyCycle(DESK_SEARCH_SHARE, time.monotonic)
@@ -131,7 +140,7 @@ class Desk:
         try:
             arguments = json.loads(body)
             inspect.signature(self.calls[name]).bind(author, **arguments)
-            if any(type(value) is not (int if key == "number" else str) for key, value in arguments.items()):
+            if any(type(value) is not _ARGUMENT_TYPES.get(key, str) for key, value in arguments.items()):
                 raise TypeError
         except TypeError, ValueError, RecursionError:
             raise Declined(_MALFORMED) from None
@@ -261,9 +270,23 @@ class Desk:
         headers = self._quarantine.headers(id)
         return {"text": "\n".join(readable(cut(f"{name}: {value}")) for name, value in headers)}
 
-    def _release(self, author: str, id: str, number: int) -> Row:
+    def _release(self, author: str, id: str, number: int, claims: int = 0, banned: bool = False) -> Row:
+        """Release a mail, or return what the user must `confirm` first. The page then passes `claims` and `banned`."""
+
+        def release() -> RecipientState:
+            if not self._releases.acquire(blocking=False):
+                raise Declined(f"Nothing was sent: the mail server has not answered earlier mail. {ASK_ADMINISTRATOR}")
+            try:
+                return self._quarantine.release(
+                    id, number, author=author, banned=banned, expect_claims=claims, deadline=DESK_CHANGE_SECONDS
+                )
+            finally:
+                self._releases.release()
+
         try:
-            recipient = self._quarantine.release(id, number, author=author, deadline=DESK_CHANGE_SECONDS)
+            recipient = run_on_thread("raftcluster-desk", release).result(DESK_RELEASE_SECONDS)
+        except TimeoutError:
+            raise OutcomeUnknown(f"the release has no result after {DESK_RELEASE_SECONDS:.0f} s", subject=id) from None
         except AlreadyDelivered:
             recipient = self._quarantine.show(id).recipients[number - 1]
             return {
@@ -272,6 +295,10 @@ class Desk:
                 "administrator.",
             }
         except Rejected as error:
+            if error.code in (ATTEMPTED, BANNED):
+                recipient = self._quarantine.show(id).recipients[number - 1]
+                is_banned = banned or error.code == BANNED or self._quarantine.describe(id).is_banned
+                return {"confirm": {"claims": recipient.claims, "banned": is_banned}, "attempt": _attempt(recipient)}
             if error.code != MALWARE:
                 raise
             log.warning("help desk: release %s for %s: a filter marked it as malware", printable(id), printable(author))
@@ -318,9 +345,18 @@ def _held_row(message: FoundMessage, recipient: RecipientState) -> Row:
         "original": printable(original) if original.lower() != recipient.address.lower() else "",
         "why": printable(message.why),
         "malware": message.malware,
+        "banned": message.is_banned,
+        "attempt": _attempt(recipient),
         "state": _released(recipient.author) if is_done else "",
         "is_done": is_done,
     }
+
+
+def _attempt(recipient: RecipientState) -> Row | None:
+    """Describe the last release, if it was started and is not known to have succeeded."""
+    if not recipient.caution:
+        return None
+    return {"caution": recipient.caution, "author": printable(recipient.author), "time": recipient.since}
 
 
 def _released(author: str) -> str:

@@ -297,6 +297,18 @@ def test_error_page_of_a_proxy_counts_as_no_answer(page: Page, web: WebClient, b
     expect(page.locator("#held-mails-note")).to_contain_text("The server does not answer.")
 
 
+def test_request_that_gets_no_answer_times_out(page: Page, web: WebClient) -> None:
+    sign_in(page, web, "ann")
+    expect(page.locator("#held-mails-note")).not_to_contain_text("Searching")
+    page.route("**/desk/held", lambda route: None)
+    page.evaluate(
+        "() => { const timeout = AbortSignal.timeout; AbortSignal.timeout = () => timeout.call(AbortSignal, 1) }"
+    )
+    page.keyboard.press("Enter")
+    expect(page.locator("#held-mails-note")).to_contain_text("The server does not answer.")
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_help_desk_warns_when_a_search_is_incomplete(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first = cluster.nodes[0]
     hold(first.lmtp, "ty@far.example", ["ute@example.org"], "Rechnung für März 4711", shown="山田 <ty@far.example>")

@@ -61,6 +61,9 @@ def test_status_page_can_be_navigated_by_keyboard(page: Page, web: WebClient, cl
     assert_accessible(page)
     page.get_by_role("button", name="Pause").press("Enter")
     expect(page.locator("#overview")).to_have_class("stale")
+    expect(page.locator("#summary strong")).to_have_text("Paused")
+    expect(page.locator("#summary .ok")).to_have_count(0)
+    assert page.title().startswith("Paused")
     page.get_by_role("button", name="Sign out").press("Enter")
     assert "example.net" not in page.content()
     page.keyboard.insert_text(web.token)
@@ -126,7 +129,9 @@ def test_status_page_counts_observers_separately_from_voters(
     eventually(cluster.settled)
 
 
-def test_status_page_shows_member_failures_and_recovery(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_status_page_shows_member_failures_and_recovery(
+    page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path
+) -> None:
     first, second, third = cluster.nodes
     page.goto(f"{web.url}#token={web.token}")
     summary = page.locator("#summary")
@@ -138,6 +143,11 @@ def test_status_page_shows_member_failures_and_recovery(page: Page, web: WebClie
         second.pause()
         expect(summary).to_contain_text("No quorum")
         expect(summary).to_contain_text("2 needed. The setting on_unavailable decides whether mail passes at mx1.")
+        expect(page.locator("#alarms")).to_contain_text("the cluster accepts no changes")
+        expect(page.locator("#alarms li", has_text="voters left, no quorum")).to_have_count(2)
+        page.screenshot(path=tmp_path / "no-quorum.png")
+        assert page.locator("#alarms li", has_text="accepts no changes").locator("p").count() == 1
+        assert page.locator("#alarms li", has_text="voters left").locator("p").count() == 0
         assert_accessible(page)
         assert first.stop() == 0
         expect(summary).to_contain_text("This node does not answer")

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 import raftcluster
 from raftcluster import Service
 from raftcluster.cli.main import main
-from raftcluster.errors import Rejected
+from raftcluster.errors import OutcomeUnknown, Rejected
 from raftcluster.mail.desk import desk, recent
 from raftcluster.mail.desk import waiting as waiting_mail
 from raftcluster.mail.desk.address_search import AddressSearch
@@ -181,15 +181,73 @@ def test_help_desk_can_find_and_release_quarantined_mail(web: WebClient, smtp: S
     smtp.answers["RCPT"] = "451 later"
     assert "still held. Try again in a few minutes" in web.desk("release", id=row["id"], number=2)
     smtp.answers["RCPT"] = "530 Must issue a STARTTLS command first"
-    assert "still held. Trying again will not help" in web.desk("release", id=row["id"], number=2)
+    assert "still held. Trying again will not help" in web.desk("release", id=row["id"], number=2, claims=1)
     smtp.answers.clear()
-    assert "Handed to the mail server for fay@example.org" in web.desk("release", id=row["id"], number=2)["text"]
+    question = web.desk("release", id=row["id"], number=2)
+    assert question["attempt"] == search_all(web, "held", "fay@")[0]["attempt"]
+    assert question["attempt"]["caution"].startswith("A release has failed")
+    done = web.desk("release", id=row["id"], number=2, **question["confirm"])
+    assert "Handed to the mail server for fay@example.org" in done["text"]
     assert "already released" in web.desk("release", id=row["id"], number=2)["text"]
     [session] = smtp.taken
     assert b"RCPT TO:<fay@example.org>" in session.commands
     assert [each["state"] for each in search_all(web, "held", "eve@")] == ["", "Released by Ann Müller"]
     web.control.quarantine.discard(row["id"])
     assert "no longer held" in web.desk("release", id=row["id"], number=1)
+
+
+def test_uncertain_release_is_shown_and_repeated_only_after_a_confirmation(
+    service: Service, web: WebClient, smtp: SmtpServer, lmtp: int
+) -> None:
+    hold(lmtp, "a@example.net", ["una@example.org"], "Dropped")
+    [row] = search_all(web, "held", "una@")
+    assert row["attempt"] is None
+    before = len(smtp.taken)
+    smtp.answers["."] = ""
+    with pytest.raises(OutcomeUnknown):
+        service.node.quarantine.release(row["id"], 1, author="Kim", claim=3)
+    smtp.answers.clear()
+    question = eventually(
+        lambda: (found := web.desk("release", id=row["id"], number=1)) and "confirm" in found and found
+    )
+    since = service.node.quarantine.show(row["id"]).recipients[0].since
+    assert (question["attempt"]["author"], question["attempt"]["time"]) == ("Kim", since)
+    eventually(lambda: "not known whether" in search_all(web, "held", "una@")[0]["attempt"]["caution"])
+    assert len(smtp.taken) == before + 1
+    assert web.desk("release", id=row["id"], number=1, **question["confirm"])["state"] == "Released by Ann Müller"
+    assert search_all(web, "held", "una@")[0]["attempt"] is None
+
+
+def test_desk_answers_while_the_mail_server_hangs(
+    web: WebClient, smtp: SmtpServer, lmtp: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count = desk.DESK_RELEASES
+    hold(lmtp, "a@hang.example", [f"user{n}@example.org" for n in range(count + 1)], "Hangs")
+    ident, before = search_all(web, "held", "hang.example")[0]["id"], len(smtp.taken)
+    go = threading.Event()
+    monkeypatch.setitem(smtp.before, ".", lambda: go.wait(60))
+    with monkeypatch.context() as patch:
+        patch.setattr(desk, "DESK_RELEASE_SECONDS", 0)
+        for number in range(1, count + 1):
+            assert "not certain whether" in web.desk("release", id=ident, number=number)
+    eventually(lambda: all(row["attempt"] for row in search_all(web, "held", "hang.example")[:count]))
+    assert "has no result yet" in search_all(web, "held", "hang.example")[0]["attempt"]["caution"]
+    assert "Nothing was sent" in web.desk("release", id=ident, number=count + 1)
+    go.set()
+    eventually(lambda: sum(row["is_done"] for row in search_all(web, "held", "hang.example")) == count)
+    assert len(smtp.taken) == before + count
+
+
+@pytest.mark.parametrize("fields", [0, 100], ids=["at the top", "behind 90 kB"])
+def test_banned_attachment_needs_a_confirmation(web: WebClient, smtp: SmtpServer, lmtp: int, fields: int) -> None:
+    mark = f"X-Padding: {'x' * 900}\r\n" * fields + "X-Spam: Yes\r\nX-Amavis-Alert: BANNED, message contains .exe"
+    hold(lmtp, "a@example.net", [f"ban{fields}@example.org"], "Program", mark=mark)
+    [row] = search_all(web, "held", f"ban{fields}@")
+    assert row["banned"] == (fields == 0)
+    before = len(smtp.sessions)
+    question = web.desk("release", id=row["id"], number=1)
+    assert (question, len(smtp.sessions)) == ({"confirm": {"claims": 0, "banned": True}, "attempt": None}, before)
+    assert "Handed to" in web.desk("release", id=row["id"], number=1, **question["confirm"])["text"]
 
 
 def test_quarantine_can_be_searched_by_sender_recipient_or_subject(web: WebClient, lmtp: int) -> None:

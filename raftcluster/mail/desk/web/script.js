@@ -1,6 +1,6 @@
 // This script runs the help desk. Senders write nearly all that it shows, so every value is a text node.
 
-import { Refused, ask, byId, count, html, show } from "./elements.js";
+import { Refused, addressText, ask, byId, count, html, show } from "./elements.js";
 import { addPart } from "./parts.js";
 
 const ROWS = 100; // A search pauses after as many.
@@ -36,7 +36,7 @@ const moment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", ti
 const exactMoment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
 const isBot = (mail) => mail.client_kind === "bot";
 const failsSpf = ({ spf }) => spf === "fail" || spf === "softfail";
-const isBroken = (error) => error instanceof TypeError || error instanceof SyntaxError;
+const isBroken = (error) => ["TypeError", "SyntaxError", "TimeoutError"].includes(error.name);
 
 async function call(name, values, signal) {
   try {
@@ -51,14 +51,14 @@ async function call(name, values, signal) {
 
 // `request` has the name and the values of the call that the row's button makes. Without one, the row has no button.
 // With a `caution`, the row cannot be selected, and its button shows that text and asks before it acts.
-function row(list, mail, { heading = "", addresses, facts, request, caution, more = "" }) {
+function row(list, mail, { heading = "", addresses, facts, request, caution, more = [] }) {
   const outcome = html("p", { role: "status", tabindex: -1 });
   const choice = html("div", { class: "choice" });
   const action = html("div", { class: "action" });
   if (mail.state) action.append(html("span", { class: mail.is_done ? "ok" : "" }, mail.state));
   else if (request) addControls(list, mail, request, caution, { choice, action, outcome });
   else if (mail.malware) action.append("Only the administrator can release it");
-  const terms = addresses.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, html("bdi", {}, value))]);
+  const terms = addresses.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, addressText(value))]);
   return html(
     "li",
     { class: "mail" },
@@ -67,7 +67,7 @@ function row(list, mail, { heading = "", addresses, facts, request, caution, mor
     html("div", { class: "facts" }, ...facts),
     action,
     outcome,
-    more,
+    ...more,
   );
 }
 
@@ -75,18 +75,27 @@ function addControls(list, mail, [name, values], caution, { choice, action, outc
   const { label } = LISTS[list];
   const which = `from ${mail.from_header || envelopeSender(mail)} to ${mail.recipient}`;
   const box = html("input", { type: "checkbox", "aria-label": `Select: ${which}` });
-  const button = html("button", { "aria-label": `${label}: ${which}` }, caution ? `${label}…` : label);
-  const act = async () => {
+  const isGuarded = caution || mail.attempt || mail.banned;
+  const button = html("button", { "aria-label": `${label}: ${which}` }, isGuarded ? `${label}…` : label);
+  const confirm = (question, then) => askFirst(question, `${label} anyway`, button, outcome, then);
+  const act = async (confirmed) => {
     button.ariaDisabled = true;
     outcome.className = "";
     outcome.textContent = "One moment…";
     try {
-      const done = await call(name, values);
+      const done = await call(name, { ...values, ...confirmed });
+      // The server decides whether a release needs a confirmation, because the row may be out of date.
+      if (done.confirm) {
+        button.ariaDisabled = false;
+        confirm(releaseQuestion(done), () => act(done.confirm));
+        return false;
+      }
       outcome.className = "ok";
       outcome.textContent = done.text;
       if (document.activeElement === button) outcome.focus();
       button.replaceWith(html("span", { class: "ok" }, done.state));
       box.remove();
+      action.parentNode.querySelector(".attempt")?.remove();
       return true;
     } catch (error) {
       outcome.className = "critical";
@@ -101,12 +110,11 @@ function addControls(list, mail, [name, values], caution, { choice, action, outc
   actions.set(box, () => (attempt = button.ariaDisabled === "true" ? attempt : act()));
   recipientOf.set(box, mail.recipient.toLowerCase());
   action.append(button);
-  if (caution) {
+  button.onclick = caution ? () => button.ariaDisabled === "true" || confirm(caution, act) : actions.get(box);
+  if (isGuarded) {
     button.className = "guarded";
-    button.onclick = () => button.ariaDisabled === "true" || askFirst(caution, `${label} anyway`, button, outcome, act);
     return;
   }
-  button.onclick = actions.get(box);
   box.onchange = () => showSelection(list);
   choice.append(html("label", {}, box));
 }
@@ -137,13 +145,21 @@ function askFirst(question, consent, button, area, act) {
 // The `sender` of deferred mail is the greylist's form of the address, without its numbers and tags.
 const envelopeSender = (mail) => mail.logged_sender || mail.sender || "no address (a bounce)";
 
+const attemptText = ({ caution, author, time }) => `${caution} (${author || "an administrator"}, ${moment(time)})`;
+
+function releaseQuestion({ attempt, confirm }) {
+  const sentences = attempt ? [attemptText(attempt), "Send it again only if the recipient does not have it."] : [];
+  if (confirm.banned) sentences.push("This mail has an attachment that your site forbids, such as a program.");
+  return sentences.join(" ");
+}
+
 function heldRow(mail) {
   const [, name, address] = mail.from_header.match(/^(.*?)\s*<([^<>]*)>$/s) ?? [];
   const letters = [...(name ?? "")];
   const isLong = letters.length > NAME_CHARACTERS;
   const from = isLong ? `${letters.slice(0, NAME_CHARACTERS).join("")}… <${address}>` : mail.from_header;
   const addresses = from ? [["From", from]] : [];
-  if (!from || (address ?? from) !== mail.sender) addresses.push(["Envelope", envelopeSender(mail)]);
+  if (!mail.sender || (address ?? from) !== mail.sender) addresses.push(["Envelope", envelopeSender(mail)]);
   addresses.push(["To", mail.recipient]);
   if (mail.original) addresses.push(["Via", mail.original]);
 
@@ -155,7 +171,8 @@ function heldRow(mail) {
       text.textContent = (await call("headers", { id: mail.id }).catch((error) => ({ text: error.message }))).text;
   };
 
-  const mark = mail.malware ? html("strong", { class: "malware" }, "Malware") : "";
+  const danger = mail.malware ? "Malware" : mail.banned ? "Forbidden attachment" : "";
+  const mark = danger && html("strong", { class: "malware" }, danger);
   const noReason = mail.malware === null ? "not known at this server" : "no known filter has said why";
   return row("held", mail, {
     heading: html("h3", {}, mark, html("bdi", {}, mail.subject || "(no subject)")),
@@ -166,7 +183,7 @@ function heldRow(mail) {
       html("small", { class: "why" }, html("b", {}, "Why: "), html("bdi", {}, mail.why || noReason)),
     ],
     request: mail.malware ? null : ["release", { id: mail.id, number: mail.number }],
-    more: headers,
+    more: [mail.attempt ? html("p", { class: "attempt warning" }, attemptText(mail.attempt)) : "", headers],
   });
 }
 
@@ -194,7 +211,7 @@ function waitingRow(mail) {
     facts: [attemptTable(mail), ...spfNotes(mail)],
     caution: mail.client_kind === "server" && !mail.has_unrelated_clients && !failsSpf(mail) ? "" : caution,
     request: mail.state ? null : ["let-through", { key: mail.key }],
-    more: mail.advice ? html("p", { class: "advice" }, mail.advice) : "",
+    more: mail.advice ? [html("p", { class: "advice" }, mail.advice)] : [],
   });
 }
 

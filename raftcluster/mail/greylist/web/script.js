@@ -1,6 +1,6 @@
 // This script adds the rates of checks and the waiting senders to the status page.
 
-import { byId, count, html, number, show, span, svg } from "./elements.js";
+import { addressText, byId, count, html, number, show, span, svg } from "./elements.js";
 import { addPart } from "./parts.js";
 
 const MEAN_SECONDS = 10;
@@ -107,7 +107,7 @@ function showWaiting() {
           html(
             "tr",
             {},
-            cell(each.sender || "<>", `to ${each.recipient}`),
+            cell(addressText(each.sender || "<>"), addressText(`to ${each.recipient}`)),
             cell(each.client, each.client_name),
             cell(
               REASONS[each.reason] ?? `Not decided: ${each.reason}`,

@@ -4,6 +4,8 @@
 import { ask, show } from "./elements.js";
 import { addPart } from "./parts.js";
 
+const REPORT_SECONDS = 600; // A busy site's logs of a week take minutes to read.
+
 let isSignedIn = false;
 
 async function showReport(button) {
@@ -11,7 +13,7 @@ async function showReport(button) {
   show("report-note", "Reading the mail logs…");
   show("report");
   try {
-    const text = await ask(`report/${button.dataset.period}`);
+    const text = await ask(`report/${button.dataset.period}`, { seconds: REPORT_SECONDS });
     if (button.ariaPressed !== "true" || !isSignedIn) return;
     const article = new DOMParser().parseFromString(text, "text/html").querySelector("article");
     article.querySelector("h1").remove();

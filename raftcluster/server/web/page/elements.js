@@ -19,6 +19,13 @@ function fill(element, attributes, ...children) {
   return element;
 }
 
+// Returns text with mail addresses. An address stays on one line if it fits, and otherwise breaks before its @ first.
+export function addressText(text) {
+  const unit = (...parts) => html("span", { class: "unit" }, ...parts);
+  const address = (word) => unit(...word.split(/(?=@)/).map((part) => unit(part)));
+  return html("bdi", {}, ...text.split(/(\s+)/).map((word) => (word.includes("@") ? address(word) : word)));
+}
+
 // Changes only what differs, so that a selection survives and screen readers do not repeat themselves.
 export function show(id, ...children) {
   patch(byId(id), html("div", {}, ...children));
@@ -37,12 +44,12 @@ function patch(shown, wanted) {
 
 export class Refused extends Error {}
 
-// Asks the node with GET, or with POST if there are `values`. Returns the text of its answer.
-export async function ask(path, { signal, values } = {}) {
+// Asks the node with GET, or with POST if there are `values`. Returns the text of its answer, or fails after `seconds`.
+export async function ask(path, { signal, values, seconds = 60 } = {}) {
   const token = sessionStorage.getItem("token");
   const headers = token ? { "X-Raftcluster-Token": encodeURIComponent(token) } : {};
   const response = await fetch(path, {
-    signal,
+    signal: AbortSignal.any([AbortSignal.timeout(1000 * seconds), ...(signal ? [signal] : [])]),
     headers,
     ...(values && { method: "POST", body: JSON.stringify(values) }),
   });

@@ -57,15 +57,17 @@ function showSummary(own, members) {
 function showAlarms(members) {
   const advice = new Set(members.flatMap((each) => each.status?.warnings ?? []));
   const alarms = [...overview.alarms, ...[...advice].map((text) => ({ level: "advice", text }))];
+  // The remedy for a lost quorum covers all the members that are down.
+  const covered = alarms.some((each) => each.code === "no-quorum") ? ["member-down"] : [];
   byId("alarms-card").hidden = !alarms.length;
   show(
     "alarms",
-    ...alarms.map(({ level, text, remedy }) =>
+    ...alarms.map(({ level, code, text, remedy }) =>
       html(
         "li",
         {},
         html("span", { class: `state ${level}` }, level),
-        html("div", {}, text, remedy ? html("p", {}, `Remedy: ${remedy}`) : ""),
+        html("div", {}, text, remedy && !covered.includes(code) ? html("p", {}, `Remedy: ${remedy}`) : ""),
       ),
     ),
   );
@@ -240,7 +242,10 @@ byId("sign-in").onsubmit = (event) => {
 };
 byId("pause").onclick = () => {
   setPaused(!isPaused);
-  if (isPaused) byId("overview").classList.add("stale");
+  if (isPaused) {
+    showHeadline("", "Paused", `Below is the state of ${clock(overview.time)}.`);
+    byId("overview").classList.add("stale");
+  }
   refresh();
 };
 byId("sign-out").onclick = () => signOut("");
