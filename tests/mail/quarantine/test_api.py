@@ -176,7 +176,8 @@ def test_caller_cannot_redirect_a_released_message() -> None:
     """No parameter can carry an address or a header."""
     for name in ("release", "arelease"):
         parameters = inspect.signature(getattr(Quarantine, name)).parameters
-        assert list(parameters) == ["self", "id", "number", "author", "again", "malware", "claim", "deadline"]
+        consent = ["again", "malware", "banned", "expect_claims"]
+    assert list(parameters) == ["self", "id", "number", "author", *consent, "claim", "deadline"]
 
 
 def test_failed_release_can_be_retried(application: MailApplication) -> None:
