@@ -158,7 +158,11 @@ def verify(file: Path) -> None:
     output.result(found, _show_summary)
     _warn_about_omitted_mail(found)
     if missing := _describe_missing(summary):
-        fail(raftcluster.BackupIncomplete(f"{file} can be restored, but {missing}", remedy="use --json for details"))
+        fail(
+            raftcluster.BackupIncomplete(
+                f"it can be restored, but {missing}", remedy=f"verify {file} with --json for details"
+            )
+        )
 
 
 @backup.command()

@@ -123,7 +123,7 @@ def _wait(certificates: Any, number: int) -> None:
         else:
             return
     raise InProgress(
-        f"not in force after {WAIT_SECONDS:.0f} s: {last}", remedy="the rotation continues; see raftcluster certs"
+        f"not in force after {WAIT_SECONDS:.0f} s: {last}", remedy="the rotation continues; see `raftcluster certs`"
     )
 
 

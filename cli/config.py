@@ -328,7 +328,7 @@ def rollback(moment: float, prefix: str, reason: str) -> None:
     if not revision:
         folder = f"{prefix.removesuffix('/')}/"
         if prefix and not any(f"{key}/".startswith(folder) for key in settings.keys(prefix)):
-            remedy = "see `config keys`; for a shared file use `files rollback`"
+            remedy = "see `raftcluster config keys`; for a shared file use `raftcluster files rollback`"
             raise raftcluster.Rejected(f"no key is or lies below {prefix}", subject=prefix, remedy=remedy)
         output.result({"revision": 0, "keys": []}, "nothing has changed since")
         return

@@ -122,7 +122,7 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
             _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
             return
         if error.code == "has-members":
-            error.remedy = "check the steps with --dry-run, then add --every-node; or remove the other members first"
+            error.remedy = "check the steps with --dry-run, then add --every-node"
         elif error.code == Unavailable.code:
             way_out = f"if the quorum is lost for good, on each host {clearing_advice(this_host_command(directory))}"
             error.remedy = "; ".join(filter(None, [error.remedy, way_out]))

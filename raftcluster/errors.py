@@ -32,9 +32,9 @@ class RaftclusterError(Exception):
         """Create an error. The arguments become attributes of the same names.
 
         Args:
-            message: What happened.
+            message: What happened, without a command line or a local path.
             subject: The name of what the error is about, such as a key, a node or a path.
-            remedy: A suggested fix. `str(error)` shows it in parentheses after the message.
+            remedy: The next step. `str(error)` shows it in parentheses after the message.
         """
         super().__init__(message)
         self.message = message

@@ -115,7 +115,8 @@ _NODE_FIELDS: Final[dict[str, type]] = {
 }
 """Required fields of node.json, and their types."""
 _CREATION_REMEDY: Final = (
-    "raftcluster init or join; a member that lost its data joins with a token from raftcluster members replace"
+    "create a node in {} with `raftcluster init` or `raftcluster join`; "
+    "a member that lost its data joins with a token from `members replace`"
 )
 
 
@@ -190,7 +191,7 @@ class DataDirectory:
         root = Path(path)
         with refusals(root):
             if exists(root / TEARDOWN_MARKER):  # The next start would delete the new node.
-                text = f"the node in {root} was destroyed, but its teardown has not finished"
+                text = "the node was destroyed, but its teardown has not finished"
                 raise StorageRefusal(text, subject=str(root), remedy=f"run {reuse_command(root)}, and try again")
             if not exists(root / "VERSION"):
                 return cls.create(root)
@@ -211,7 +212,7 @@ class DataDirectory:
             found = is_file(root / "VERSION")
         if not found:
             raise StorageRefusal(
-                f"{root} is not a data directory", subject=str(root), remedy="specify another one with -C"
+                "this is not a data directory", subject=str(root), remedy=f"specify another one than {root} with -C"
             )
         return cls(root, None)
 
@@ -285,7 +286,9 @@ class DataDirectory:
         node = read_object(file)
         if node is None:
             raise StorageRefusal(
-                f"{self.path} does not belong to a node yet", subject=str(file), remedy=_CREATION_REMEDY
+                "the data directory does not belong to a node yet",
+                subject=str(file),
+                remedy=_CREATION_REMEDY.format(self.path),
             )
         check_node(node, file)
         return node
@@ -333,15 +336,15 @@ def check_version(root: Path) -> None:
         version = _read_small_file(file).decode("utf-8", "replace")[:80].strip()
     except (FileNotFoundError, NotADirectoryError) as error:
         if exists(root / "node.json"):
-            raise StorageRefusal(f"{file} is missing", subject=str(root), remedy=rewrite) from error
-        remedy = f"create it: {_CREATION_REMEDY}"
-        raise StorageRefusal(f"{root} is not a data directory", subject=str(root), remedy=remedy) from error
+            raise StorageRefusal("VERSION is missing", subject=str(root), remedy=rewrite) from error
+        remedy = _CREATION_REMEDY.format(root)
+        raise StorageRefusal("this is not a data directory", subject=str(root), remedy=remedy) from error
     if version != VERSION:
-        other_version = "install the version that wrote it, or join again with an empty directory"
+        other_version = f"install the version that wrote {root}"
         raise DataVersion(
-            f"{root} has the format {version!r}, but this program reads {VERSION!r}",
+            f"the data directory has the format {version!r}, but this program reads {VERSION!r}",
             subject=str(root),
-            remedy=f"{file} is truncated; {rewrite}" if VERSION.startswith(version) else other_version,
+            remedy=f"{file} is truncated, so {rewrite}" if VERSION.startswith(version) else other_version,
         )
 
 
@@ -391,7 +394,9 @@ def _check_unused(root: Path) -> None:
         raise _exists_error(root)
     if present:
         raise StorageRefusal(
-            f"{root} is not empty: it contains {min(present)}", subject=str(root), remedy="choose another directory"
+            f"the directory is not empty: it contains {min(present)}",
+            subject=str(root),
+            remedy=f"choose another directory than {root}",
         )
 
 
@@ -408,8 +413,8 @@ def _is_new(root: Path) -> bool:
 
 
 def _exists_error(root: Path) -> StorageRefusal:
-    text = f"{root} is already a data directory"
-    remedy = f"start its node, choose another directory, or delete the node with {reuse_command(root)}"
+    text = "this is already a data directory"
+    remedy = f"choose another directory than {root}, or delete its node with {reuse_command(root)}"
     if knows_removal(root):
         text += ", and its node was removed from its cluster"
         remedy = f"first {clearing_advice(reuse_command(root))}"
@@ -529,7 +534,9 @@ def check_before(before: dict[str, Any], file: Path) -> None:
 
 def damaged(file: Path, why: str) -> StorageFailed:
     """Return the error for a damaged file."""
-    return StorageFailed(f"{file} is damaged: {why}", subject=str(file), remedy="restore it, or join again")
+    return StorageFailed(
+        f"{file.name} is damaged: {why}", subject=str(file), remedy=f"restore an intact copy of {file}"
+    )
 
 
 def archive(path: str | os.PathLike[str]) -> Path:
@@ -587,9 +594,9 @@ def _take_lock(root: Path) -> int:
         holder = os.pread(descriptor, 20, 0).decode("ascii", "replace").strip() or "unknown"
         os.close(descriptor)
         raise StorageRefusal(
-            f"{root} is already used by process {holder}",
+            f"the data directory is already used by process {holder}",
             subject=str(root),
-            remedy="stop it, or use its control socket",
+            remedy=f"stop that process before you use {root}",
         ) from error
     except BaseException:
         os.close(descriptor)
@@ -609,16 +616,18 @@ def refusals(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        reason = f"{path}: {error.strerror}"
+        reason = f"the file or folder {path.name} cannot be used: {error.strerror}"
         if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
-            remedy = "run it with sudo, as the owner of the directory"
+            remedy = f"run it with sudo, as the owner of {path}"
             if error.errno == errno.EROFS:
-                remedy = "make it writable"
+                remedy = f"make {path} writable"
             elif caller_identity():
-                remedy = "root works here as the node's user: check for links and files that this user cannot use"
+                remedy = f"root works here as the node's user: check {path} for links and files that it cannot use"
             raise MissingPrivilege(reason, subject=str(path), remedy=remedy) from error
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise StorageFull(reason, subject=str(path), remedy="free disk space") from error
+            raise StorageFull(reason, subject=str(path), remedy=f"free disk space for {path}") from error
         if error.errno == errno.EIO:
-            raise StorageFailed(reason, subject=str(path), remedy="check the disk") from error
-        raise StorageRefusal(reason, subject=str(path), remedy="choose a usable directory") from error
+            raise StorageFailed(reason, subject=str(path), remedy=f"check the disk of {path}") from error
+        raise StorageRefusal(
+            reason, subject=str(path), remedy=f"choose a usable directory in place of {path}"
+        ) from error

@@ -13,8 +13,6 @@ from typing import Final
 from raftcluster.errors import MissingPrivilege, StorageFailed, StorageFull
 from raftcluster.internal import limits
 
-REBUILD: Final = "stop this node and rejoin it to the cluster: raftcluster rejoin"
-
 LOG_RESERVE_SHARE: Final = 1 / 4
 """Fraction of the disk reserve that ordinary log writes leave free.
 
@@ -41,12 +39,12 @@ def has_space(path: Path, reserve_share: float = 1) -> bool:
 
 def full(path: Path, reason: str) -> StorageFull:
     """Return the error for a full disk. It means that nothing was written, so it is safe to retry later."""
-    return StorageFull(f"no space in {path}: {reason}", subject=str(path), remedy="free disk space")
+    return StorageFull(f"no space in {path.name}/: {reason}", subject=str(path), remedy=f"free disk space for {path}")
 
 
 def failed(path: Path, text: str) -> StorageFailed:
     """Return the error for a disk failure, after which the disk's contents are unknown."""
-    return StorageFailed(text, subject=str(path), remedy="check the disk, then restart the node")
+    return StorageFailed(text, subject=str(path), remedy=f"check the disk of {path}, then restart the node")
 
 
 class CorruptData(StorageFailed):
@@ -55,9 +53,12 @@ class CorruptData(StorageFailed):
 
 def corrupt(path: Path, reason: str) -> StorageFailed:
     """Return the error for corrupt stored data."""
-    return CorruptData(f"{path} is corrupt: {reason}", subject=str(path), remedy=REBUILD)
+    remedy = f"to replace {path}, stop this node and rejoin it to the cluster: `raftcluster rejoin`"
+    return CorruptData(f"{path.name}/ is corrupt: {reason}", subject=str(path), remedy=remedy)
 
 
 def forbidden(path: Path, reason: str) -> MissingPrivilege:
     """Return the error for a path that this user has no permission to write to."""
-    return MissingPrivilege(f"cannot write {path}: {reason}", subject=str(path), remedy="run as its owner")
+    return MissingPrivilege(
+        f"cannot write {path.name}/: {reason}", subject=str(path), remedy=f"run as the owner of {path}"
+    )

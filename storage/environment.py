@@ -120,10 +120,11 @@ class Environment:
         self._data_file = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
         try:
             path.mkdir(mode=0o700, exist_ok=True)
-        except PermissionError as error:
-            raise MissingPrivilege(f"cannot create {path}", subject=str(path), remedy="run as its owner") from error
         except OSError as error:
-            raise StorageRefusal(f"cannot create {path}: {error.strerror}", subject=str(path)) from error
+            text = f"cannot create {path.name}/: {error.strerror}"
+            if isinstance(error, PermissionError):
+                raise MissingPrivilege(text, subject=str(path), remedy=f"run as the owner of {path.parent}") from error
+            raise StorageRefusal(text, subject=str(path), remedy=f"check {path} and its disk") from error
         # The other environment, the threads and the heap need address space, too.
         self._env = self._open_lmdb(min(map_bytes, (_address_space() or 4 * map_bytes) // 4))
         try:
@@ -131,7 +132,7 @@ class Environment:
             self.read_ahead = ReadAhead(self._data_file, self._env.stat()["psize"])
         except OSError as error:
             self._env.close()
-            raise StorageFailed(f"{path} cannot be synced: {error.strerror}", subject=str(path)) from error
+            raise disk.failed(path, f"{path.name}/ cannot be synced: {error.strerror}") from error
 
     @contextmanager
     def write(self, *, reserve: bool = True) -> Iterator[Transaction]:
@@ -218,7 +219,9 @@ class Environment:
             os.replace(self._data_file, self.path / DATA)
             sync_directory(self.path)
         except OSError as error:
-            raise disk.failed(self.path, f"replacing the files in {self.path} failed: {error.strerror}") from error
+            raise disk.failed(
+                self.path, f"replacing the files in {self.path.name}/ failed: {error.strerror}"
+            ) from error
 
     def close(self) -> None:
         """Close the environment. Idempotent."""
@@ -305,11 +308,11 @@ def _extend_short_file(file: Path, env: lmdb.Environment) -> None:
 
 
 def _refusal(path: Path, error: lmdb.Error) -> RaftclusterError:
-    reason = str(error)
+    reason = str(error).removeprefix(str(path)).lstrip(": ")
     is_unmapped = isinstance(error, lmdb.MemoryError)
     if (is_unmapped or isinstance(error, lmdb.MapFullError)) and (limit_bytes := _address_space()):
         return (StorageFailed if is_unmapped else StorageFull)(
-            f"{path} does not fit into its share of this process's address space of {limit_bytes} bytes",
+            f"{path.name}/ does not fit into its share of this process's address space of {limit_bytes} bytes",
             subject=str(path),
             remedy="raise that limit (ulimit -v, LimitAS=) and restart the node",
         )
@@ -318,9 +321,9 @@ def _refusal(path: Path, error: lmdb.Error) -> RaftclusterError:
     if reason.endswith(os.strerror(errno.EIO)) and not disk.has_space(path):
         return disk.full(path, reason)
     if isinstance(error, _UNSUITABLE):
-        return Rejected(f"{path} cannot store the data: {reason}", subject=str(path))
+        return Rejected(f"{path.name}/ cannot store the data: {reason}", subject=str(path))
     if isinstance(error, _CORRUPT):
         return disk.corrupt(path, reason)
     if reason.endswith((os.strerror(errno.EACCES), os.strerror(errno.EPERM), os.strerror(errno.EROFS))):
         return disk.forbidden(path, reason)
-    return disk.failed(path, f"writing {path} failed: {reason}")
+    return disk.failed(path, f"writing {path.name}/ failed: {reason}")

@@ -294,7 +294,7 @@ class LogStore:
             try:
                 state.apply(record)
             except Damage as error:
-                raise StorageFailed(f"{self._path}: {error}", subject=str(self._path)) from error
+                raise disk.failed(self._path, f"the log cannot take a record: {error}") from error
             if record[0] == "append":
                 last_index = max(last_index, record[2])
             elif record[0] in segment.SHORTER:
@@ -491,7 +491,7 @@ class LogStore:
         except Damage as error:
             raise disk.corrupt(self._path, str(error)) from error
         except OSError as error:
-            raise disk.failed(self._path, f"reading {self._path} failed: {error.strerror or error}") from error
+            raise disk.failed(self._path, f"reading the log failed: {error.strerror or error}") from error
 
     # --- files and errors
 
@@ -513,11 +513,13 @@ class LogStore:
             return disk.full(self._path, reason)
         # As with a full disk, nothing has been written, and a later attempt may succeed.
         if error.errno in (errno.EMFILE, errno.ENFILE):
-            text = f"cannot open a segment in {self._path}: {reason}"
-            return StorageFull(text, subject=str(self._path), remedy="allow this process more open files")
+            text = f"cannot open a segment of the log: {reason}"
+            return StorageFull(
+                text, subject=str(self._path), remedy=f"allow this process more open files for {self._path}"
+            )
         if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
             return disk.forbidden(self._path, reason)
-        return disk.failed(self._path, f"writing {self._path} failed: {reason}")
+        return disk.failed(self._path, f"writing the log failed: {reason}")
 
 
 def _write_at(file: int, data: bytes, offset: int) -> None:

@@ -206,15 +206,15 @@ class LongReads:
 
     def _no_space_error(self) -> StorageFull:
         return StorageFull(
-            f"a backup, copy or verification of {self._path} was aborted: "
+            "a backup, copy or verification of the tables was aborted: "
             "the tables' file grows while it is being read, and there is not enough space left",
             subject=str(self._path),
-            remedy="free space on that disk, or try again with a faster destination or at a quieter time",
+            remedy="free space on that disk, and try again",
         )
 
     def _stalled(self, seconds: float, grown_bytes: int) -> Unavailable:
         return Unavailable(
-            f"a backup, copy or verification of {self._path} was aborted: its destination accepted no data "
+            f"a backup, copy or verification of the tables was aborted: its destination accepted no data "
             f"for {seconds:.0f} s, while the tables' file grew by {grown_bytes // MIB} MiB",
             subject=str(self._path),
             remedy="check the pipe, disk or host that receives it, and try again",

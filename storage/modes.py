@@ -35,7 +35,7 @@ def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
         except OSError as error:  # A volume may belong to another user, and be shared through its group.
             if path.suffix == ".key" and mode & stat.S_IROTH:
                 raise MissingPrivilege(
-                    f"all users can read the private key {path}, and its mode cannot be changed: {error.strerror}",
+                    f"all users can read the private key {path.name}, and its mode cannot be changed: {error.strerror}",
                     subject=str(path),
                     remedy=f"sudo chmod -R o= {shlex.quote(str(root))}",
                 ) from error

@@ -68,9 +68,9 @@ def read_part(file: Path) -> tuple[str, list[Value]]:
     content = stored[_DIGEST_BYTES:]
     if hashlib.sha256(content).digest() != stored[:_DIGEST_BYTES]:
         raise StorageFailed(
-            f"{file} is damaged, so its data cannot be merged",
+            f"{file.name} is damaged, so its data cannot be merged",
             subject=str(file),
-            remedy="delete it; its data is also in the backup in the folder former/",
+            remedy=f"delete {file}; its data is also in the backup in the folder former/",
         )
     return file.name.partition("-")[2], [unpack(each) for each in unpack(content)]
 

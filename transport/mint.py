@@ -121,8 +121,8 @@ def _run_child(program: str, job: bytes, seconds: float) -> bytes | None:
 
 def _refusal(problem: str) -> Refusal:
     executable = interpreter.executable()
-    text = f"the process that signs certificates, {executable}, {problem}"
-    return Refusal(text, subject=executable, remedy=interpreter.REMEDY)
+    text = f"the process that signs certificates {problem}"
+    return Refusal(text, subject=executable, remedy=f"instead of {executable}, {interpreter.REMEDY}")
 
 
 # The following functions run in the child. After an upgrade, a node that is still running the previous version calls

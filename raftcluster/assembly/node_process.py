@@ -65,8 +65,9 @@ class NodeProcess:
         try:
             self._start(interpreter.command_with_own_imports(PROGRAM), seed)
         except OSError as error:
-            remedy = interpreter.REMEDY if error.filename else ""
-            raise Refusal(f"cannot start the node's process: {error}", subject="interpreter", remedy=remedy) from error
+            remedy = f"instead of {error.filename}, {interpreter.REMEDY}" if error.filename else ""
+            text = f"cannot start the node's process: {error.strerror or error}"
+            raise Refusal(text, subject="interpreter", remedy=remedy) from error
 
     def _start(self, command: list[str], seed: bytes | None) -> None:
         environment = None

@@ -41,12 +41,7 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
     if is_silent:
         return f"{_HANGS}; {launcher.how_to('restart')}"
     if holder := lock_holder(directory):
-        return (
-            f"process {holder} is using the directory but has no control socket: the node may still be starting, so "
-            "wait a few seconds and try again; if this lasts, check its log; a program that calls `Node.open` has no "
-            "socket unless it uses `raftcluster.Service` instead"
-        )
-    return (
-        f"specify the node's directory with -C, or {launcher.how_to('start')}; "
-        f"if it does not start, `{launcher.run(launcher.me, 'status').line}` shows why"
-    )
+        step = f"process {holder} is using the directory and may still be starting, so try again in a few seconds"
+    else:
+        step = launcher.how_to("start")
+    return f"{step}; for other cases, see `{launcher.run(launcher.me, 'status').line}`"

@@ -87,7 +87,7 @@ def check_stores(image: LogImage, anchor: Anchor | None) -> None:
       never participate under its old id again.
     * The tables are gone or too old, and the log, which is compacted behind checkpoints, does not reach back to them.
     """
-    remedy = "rejoin this node to the cluster: raftcluster rejoin"
+    remedy = "rejoin this node to the cluster: `raftcluster rejoin`"
     if not image.entries and image.term == 0:
         text = "the log is gone, and with it this node's votes and the entries that it has acknowledged"
         raise StorageFailed(text, subject="log", remedy=remedy)

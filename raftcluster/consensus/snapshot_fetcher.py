@@ -123,8 +123,10 @@ class SnapshotFetcher:
         if free_bytes < needed:
             self.no_room_until = self._clock() + ASK_AGAIN_SECONDS
             folder = str(self._spool.parent)
-            text = f"{folder} has {free_bytes // limits.MIB} MiB free, but needs at least {needed // limits.MIB} MiB"
-            raise StorageFull(text, subject=folder, remedy="free disk space; the node then catches up automatically")
+            text = f"the disk has {free_bytes // limits.MIB} MiB free, but needs at least {needed // limits.MIB} MiB"
+            raise StorageFull(
+                text, subject=folder, remedy=f"free disk space for {folder}; the node then catches up automatically"
+            )
 
     def _record_shortage(self, free_bytes: int) -> None:
         self._shortage_free_bytes = free_bytes

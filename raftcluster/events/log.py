@@ -158,7 +158,9 @@ def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
         found = [each for each in (*_archived_logs(kept), Path(path) / EVENTS) if files(each)]
         if not found and not earlier:
             raise StorageRefusal(
-                f"no node has recorded anything in {path}", subject=str(path), remedy="specify a node's data directory"
+                "no node has recorded anything in this directory",
+                subject=str(path),
+                remedy=f"specify a node's data directory in place of {path}",
             )
         for each in found:
             yield from read(each)

@@ -214,9 +214,9 @@ def read_limited(file: IO[bytes], most: int, remedy: str, name: str = "") -> byt
     try:
         content = file.read(most + 1)
     except OSError as error:
-        raise Rejected(f"{name} cannot be read: {error.strerror}", subject=name) from None
+        raise Rejected(f"the file cannot be read: {error.strerror}", subject=name, remedy=f"check {name}") from None
     if len(content) > most:
-        raise Rejected(f"{name} has more than {most} bytes", subject=name, remedy=remedy)
+        raise Rejected(f"the file has more than {most} bytes", subject=name, remedy=f"{name}: {remedy}")
     return content
 
 

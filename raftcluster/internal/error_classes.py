@@ -15,6 +15,8 @@ REFUSALS: Final = (Rejected, Refusal, TryAgain, NotRunning)
 
 Old logs are replayed, so this list must not change.
 """
+OTHER_CASES: Final = "for other cases, see `raftcluster status`"
+"""The end of a remedy that gives only the likeliest step. The status has all of them, also for a stopped node."""
 MACHINE_FAILED: Final = "machine-failed"
 NOT_ENABLED: Final = "not-enabled"
 """The code for a call of an object that some members do not support, or that is meant for another version of it."""

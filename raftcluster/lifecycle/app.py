@@ -80,8 +80,8 @@ def _attribute(module: ModuleType, name: str) -> object:
     remedy = f"did you mean {' or '.join(meant)}?" if meant else f"at the top level of the module, {_FORMS}"
     # Name the file, because an installed module may have shadowed the user's module of the same name.
     origin = getattr(module, "__file__", None) or "no file"
-    text = f"cannot load the app: the module {module.__name__} ({origin}) has no {name}"
-    raise Rejected(text, subject="app", remedy=remedy)
+    text = f"cannot load the app: the module {module.__name__} has no {name}"
+    raise Rejected(text, subject="app", remedy=f"{origin}: {remedy}")
 
 
 def _validate_app_dict(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]:

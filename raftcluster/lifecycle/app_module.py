@@ -40,19 +40,23 @@ def _import_file(place: str) -> ModuleType:
     """Import a file under its fully qualified name, so that the application's other modules see the same module."""
     file = Path(os.path.realpath(os.path.expanduser(place)))
     if file.suffix != ".py":
-        raise _refusal(f"{place} is not a Python file", "give the path of a file that ends in .py")
+        raise _refusal("it is not a Python file", f"give a path that ends in .py in place of {place}")
     try:
         file.open("rb").close()
     except OSError as error:
-        remedy = "check the path and permissions; the systemd service needs an absolute path outside home directories"
-        raise _refusal(f"{file} cannot be read: {error.strerror}", remedy) from None
+        remedy = (
+            f"check {file} and its permissions; the systemd service needs an absolute path outside home directories"
+        )
+        raise _refusal(f"{file.name} cannot be read: {error.strerror}", remedy) from None
     words = [] if file.stem == "__init__" else [file.stem]
     folder = file.parent
     while _is_package(folder):
         words.insert(0, folder.name)
         folder = folder.parent
     if not words or "." in file.stem:
-        raise _refusal(f"{file} cannot be imported under its name", "rename it, or its folder, to a plain word")
+        raise _refusal(
+            f"{file.name} cannot be imported under its name", f"rename {file}, or its folder, to a plain word"
+        )
     if os.geteuid() == 0:
         _check_only_root_writes(folder)
     name = ".".join(words)
@@ -62,7 +66,7 @@ def _import_file(place: str) -> ModuleType:
             module = _import(name)
             if os.path.realpath(getattr(module, "__file__", None) or "") == str(file):
                 return module
-    raise _refusal(f"{file} cannot be imported, because another module is called {words[0]}", "rename yours")
+    raise _refusal(f"{file.name} cannot be imported, because another module is called {words[0]}", f"rename {file}")
 
 
 def _is_package(folder: Path) -> bool:
@@ -90,8 +94,8 @@ def _not_found(name: str) -> Rejected:
     if files:
         remedy = f"the current directory is not searched: write {files[0]} in place of {name}"
     else:
-        remedy = "install it there, or give the path of its file, as in /opt/shop/limits.py:Limits"
-    return _refusal(f"{sys.executable} has no module {name}", remedy)
+        remedy = f"install it for {sys.executable}, or give the path of its file, as in /opt/shop/limits.py:Limits"
+    return _refusal(f"this Python has no module {name}", remedy)
 
 
 def _check_only_root_writes(folder: Path) -> None:
@@ -104,10 +108,8 @@ def _check_only_root_writes(folder: Path) -> None:
             # In a sticky directory such as /tmp, others can add entries but cannot replace root's.
             is_protected = each != real and found.st_mode & stat.S_ISVTX
             if found.st_uid != 0 or (is_shared and not is_protected):
-                remedy = "put the program into a folder that only root can change, or run the command as its owner"
-                raise _refusal(
-                    f"refusing to import as root from {folder}, because another user can change {each}", remedy
-                )
+                remedy = f"another user can change {each}: move {folder} to where only root can change it"
+                raise _refusal("refusing to import as root from a folder that another user can change", remedy)
 
 
 def _code_in(folder: Path, seen: set[str]) -> Iterator[Path]:

@@ -255,12 +255,14 @@ def existing_node(
         return None
     check_node(node, file)
     if name not in (None, node["name"]) or cluster not in (None, node["cluster"]):
-        text = f"{path} has another node: {node['name']} of cluster {node['cluster']}"
-        raise StorageRefusal(text, subject=str(path), remedy="use these names, or choose another directory")
+        text = f"the directory has another node: {node['name']} of cluster {node['cluster']}"
+        raise StorageRefusal(
+            text, subject=str(path), remedy=f"use these names, or choose another directory than {path}"
+        )
     if mail not in (None, has_mail(node)):
         kind = "with" if has_mail(node) else "without"
-        text = f"{path} has a node of cluster {node['cluster']}, which was created {kind} mail"
-        remedy = f"that cannot be changed: ask for a cluster {kind} mail, or choose another directory"
+        text = f"the directory has a node of cluster {node['cluster']}, which was created {kind} mail"
+        remedy = f"that cannot be changed: ask for a cluster {kind} mail, or choose another directory than {path}"
         raise StorageRefusal(text, subject=str(path), remedy=remedy)
     return {
         "cluster": node["cluster"],
@@ -436,9 +438,9 @@ def check_volume(path: str | os.PathLike[str], listen: Address) -> None:
     filesystem, _ = volumes.filesystem_of(next(filter(os.path.exists, (root, *root.parents))))
     if storage := volumes.unfit_storage(filesystem, options=()):
         raise StorageRefusal(
-            f"{root} is on {storage}, so a node there could lose changes that it has acknowledged",
+            f"the directory is on {storage}, so a node there could lose changes that it has acknowledged",
             subject=str(root),
-            remedy="choose a directory on a local disk, in a container a persistent volume, or for a trial one in /tmp",
+            remedy=f"in place of {root}, choose one on a local disk or a persistent volume; a trial may use /tmp",
         )
 
 

@@ -566,10 +566,14 @@ def _finish_locked(
         if marked.software:
             log.warning("the program in %s is removed by the unit, or by supervise there, as root", marked.software)
     except PermissionError as error:
-        raise MissingPrivilege(f"{path}: {error.strerror}", subject=str(path), remedy="run as its owner") from error
+        raise MissingPrivilege(
+            f"the node cannot be deleted: {error.strerror}", subject=str(path), remedy=f"run as the owner of {path}"
+        ) from error
     except OSError as error:
-        retry = this_host_command(path)
-        raise Refusal(f"{path}: {error}", subject=str(path), remedy=f"fix that, then run {retry}") from error
+        remedy = f"fix that for {error.filename or path}, then run {this_host_command(path)}"
+        raise Refusal(
+            f"the node cannot be deleted: {error.strerror or error}", subject=str(path), remedy=remedy
+        ) from error
     finally:
         recorder.close()
 
@@ -579,9 +583,9 @@ def refuse_destroyed(path: str | os.PathLike[str], system_log: SystemLog | None,
     if cleanup.is_marked(path):
         finish(path, system_log=system_log, nft=nft)
         raise Refusal(
-            f"the node in {path} was destroyed; what was left of it has been removed",
+            "the node was destroyed; what was left of it has been removed",
             subject=str(path),
-            remedy="raftcluster init or join creates a new one",
+            remedy=f"create a new one in {path} with `raftcluster init` or `raftcluster join`",
         )
 
 
@@ -629,7 +633,9 @@ def bury(
                     destruction_recorder.mark(statement)
                 except OSError as error:
                     raise Refusal(
-                        f"{path}: {error}", subject=str(path), remedy="repair the disk, then try again"
+                        f"the destruction cannot be recorded: {error.strerror or error}",
+                        subject=str(path),
+                        remedy=f"repair the disk of {path}, then try again",
                     ) from error
     finish_stopped(path, system_log=outlet, nft=nft)
     return event_id

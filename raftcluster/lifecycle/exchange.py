@@ -68,9 +68,9 @@ def check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying
     for entry in _member_data(directory.path, staying):
         if os.path.ismount(entry) or (is_symlink(entry) and os.path.isdir(entry)):
             raise StorageRefusal(
-                f"{entry} is a mount point or a link, and cannot be set aside",
+                f"{entry.name} is a mount point or a link, and cannot be set aside",
                 subject=str(entry),
-                remedy="put an empty folder in its place, and move that back to its disk afterwards",
+                remedy=f"put an empty folder in place of {entry}, and move that back to its disk afterwards",
             )
 
 

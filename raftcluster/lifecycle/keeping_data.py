@@ -186,23 +186,25 @@ def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str,
     check_finished(root)
     old = directory.read_node()
     if exists(root / TEARDOWN_MARKER):
-        text = f"the node in {root} was destroyed, but its teardown has not finished"
+        text = "the node was destroyed, but its teardown has not finished"
         raise StorageRefusal(text, subject=str(root), remedy=f"run {reuse_command(root)}, and try again")
     if knows_removal(root):
-        text = f"the node in {root} was removed from cluster {old['cluster']}"
+        text = f"the node was removed from cluster {old['cluster']}"
         raise StorageRefusal(text, subject=str(root), remedy=f"first run {this_host_command(root)} --keep-data")
     peers = Keystore(directory, old["cluster_id"], old["node_id"]).trust().peers
     _check_alone(root, old, [each.name for each in peers.values()])
     if product is not None and product_name(product) != product_name(old["product"]):
-        text = f"{root} has the data of product {old['product']!r}, but this is {product!r}"
-        raise StorageRefusal(text, subject=str(root), remedy=f"join with the program that ran here; {NAME_THE_APP}")
+        text = f"this host has the data of product {old['product']!r}, but this is {product!r}"
+        raise StorageRefusal(
+            text, subject=str(root), remedy=f"join with the program that ran in {root}; {NAME_THE_APP}"
+        )
     return old
 
 
 def _check_alone(root: Path, old: Mapping[str, Any], others: Sequence[str]) -> None:
     if others:
         raise StorageRefusal(
-            f"only a cluster of one can join with its data, but cluster {old['cluster']} in {root} "
+            f"only a cluster of one can join with its data, but cluster {old['cluster']} "
             f"also has {', '.join(sorted(others))}",
             subject=str(root),
             remedy=f"remove this host from its cluster, and run {this_host_command(root)} --keep-data",
@@ -264,7 +266,7 @@ def _save(
     machines = MachineSet(program.machines, chosen)
     with StoppedNode(directory, machines, [old["founder"]], program.features) as state:
         if fault := state.examination.data_fault:
-            raise StorageRefusal(fault.message, subject=fault.subject, remedy="first run raftcluster recover")
+            raise StorageRefusal(fault.message, subject=fault.subject, remedy="first run `raftcluster recover`")
         view = state.view()
         if (facts := view.facts) is None:  # The node has never run.
             return [], {}

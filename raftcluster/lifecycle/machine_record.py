@@ -68,7 +68,7 @@ def check(
     running = machines.schemas(enabled)
     migrating = {each.name for each in machines.migrations if each.feature not in enabled}
     if record is not None and record.schemas == running and migrating <= set(record.migrating):
-        machines.check(record.schemas, enabled, str(directory.path))
+        machines.check(record.schemas, enabled, "the data directory")
         return record  # without reading the log
 
     anchor = store.anchor()
@@ -86,11 +86,11 @@ def check(
     for name in unfinished:
         if running.get(name) != held.get(name):
             raise DataVersion(
-                f"the migration of the state machine {name!a:.80} is not finished in {directory.path}",
+                f"the migration of the state machine {name!a:.80} is not finished in the data directory",
                 subject=name,
                 remedy="run the version with that Migration until node.schemas() shows its result, and close the node",
             )
-    machines.check(record.schemas, enabled, str(directory.path))
+    machines.check(record.schemas, enabled, "the data directory")
     former = replace(record, position=[], former=None)
     return MachineRecord(running, sorted({*migrating, *unfinished}), position, former)
 
@@ -110,7 +110,7 @@ def refuse_unmigrated(
         before, now = held.get(name, 0), record.schemas.get(name, 0)
         if 0 < before < now:
             raise DataVersion(
-                f"{directory.path} was run with schema {before} of the state machine {name!a:.80}, "
+                f"the data directory was run with schema {before} of the state machine {name!a:.80}, "
                 f"but this program has schema {now}, and no Migration that leads there",
                 subject=name,
                 remedy="list both versions in machines=[...] as Migration(old=..., new=...)",

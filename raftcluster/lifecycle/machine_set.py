@@ -208,7 +208,7 @@ class Migrator:
             raise DataVersion(
                 f"the cluster has enabled {', '.join(unknown)}, a migration that this node's program does not have",
                 subject=unknown[0],
-                remedy="start the version with that Migration; or remove this member, and let it join again",
+                remedy="start the version with that Migration",
             )
         if new:
             self.on_tables()

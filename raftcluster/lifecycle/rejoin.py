@@ -38,7 +38,7 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal.arguments import plain_name, to_address
-from raftcluster.internal.error_classes import REFUSALS, try_again
+from raftcluster.internal.error_classes import OTHER_CASES, REFUSALS, try_again
 from raftcluster.internal.reporting.steps import Step
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
@@ -80,14 +80,14 @@ _REPETITION_SECONDS: Final = 600.0
 An older directory may come from a VM snapshot of a member that has run since, so its member is replaced again.
 """
 
-_RECOVER: Final = "start a majority of the other members; if their data is lost as well: raftcluster recover"
-_REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
+_START_MEMBERS: Final = f"start a majority of the other members; {OTHER_CASES}"
+_REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: `raftcluster rejoin --invited`"
 _TOO_FEW_MEMBERS: Final = ("no-quorum", "endorsement-needed")
 """Refusal codes meaning that too few members are running."""
 _REMEDIES: Final = {
     **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked"), _REPLACE),
     **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), invitation_remedy("{0}")),
-    "no-quorum": _RECOVER,
+    "no-quorum": _START_MEMBERS,
     "token-name": "if {0} was renamed, give its current name with --node",
 }
 """The remedy for a rejoining node, by refusal code. {0} is the node's name."""
@@ -232,7 +232,7 @@ def _join(
             is_untouched = not begun and former is not None and not former.open_requests
             if is_untouched:
                 shutil.rmtree(stage)
-            failure = _failure(errors, old["name"], is_untouched)
+            failure = _failure(errors, old["name"])
             if invitation is None or failure.code in _TOO_FEW_MEMBERS:
                 _advise(failure, stored_step(directory, old, MemberStanding.DAMAGED, ask=True), old["name"])
             raise failure
@@ -304,7 +304,7 @@ def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: 
             failure.remedy = f"{step.cause}; {step.to_remedy()}"
 
 
-def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:
+def _failure(errors: Sequence[RaftclusterError], name: str) -> RaftclusterError:
     """Return the error to report for a failed rejoin.
 
     If any member refused, use the most informative refusal. `no-quorum` ranks last, since it may
@@ -313,10 +313,8 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
     refusals = [each for each in errors if isinstance(each, REFUSALS)]
     if not refusals:
         why = "; ".join(each.message for each in errors) or "it knows no other member"
-        remedy = _RECOVER if is_untouched else f"run it again; if no member answers, {_RECOVER}"
-        if errors:
-            remedy += ". If they are running, check the network path to them"
-            remedy += f". If {name} was removed, firewalls keep it out; {invitation_remedy(name)}"
+        remedy = "run it again when a majority of the other members is running and can be reached"
+        remedy += '; for other cases, see "If rejoin is refused" in docs/cluster/repair.md'
         kind = OutcomeUnknown if any(isinstance(each, OutcomeUnknown) for each in errors) else Unavailable
         return kind(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
     error = min(refusals, key=lambda each: each.code == "no-quorum")
@@ -324,7 +322,7 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
         return classified(rejected(error.code, error.message, subject=name, remedy=_REMEDIES[error.code].format(name)))
     reason = error.reason if isinstance(error, Refused) else error.code
     if reason == "expired":  # A quorum would have renewed them.
-        return try_again("no-quorum", "the members' certificates have expired", subject=name, remedy=_RECOVER)
+        return try_again("no-quorum", "the members' certificates have expired", subject=name, remedy=_START_MEMBERS)
     if reason in ("schema", "incompatible"):
         remedy = f"{error.remedy}; an embedding program passes its machines and features to raftcluster.rejoin"
         return rejected(error.code, error.message, subject=name, remedy=remedy.lstrip("; "))

@@ -82,7 +82,7 @@ def scrub(
         if _lacks_only_keys(directory, examination):
             log.warning(
                 "no node can start from this directory, because it has no private key (%s). That is fine for a copy; "
-                "otherwise run raftcluster status for the next step",
+                "otherwise run `raftcluster status` for the next step",
                 next(iter(examination.faults.values())).message,
             )
         else:
@@ -173,10 +173,10 @@ def _check_program(
     held = schemas_after(machine_record.checkpoint_schemas(directory, store), enabled)
     if is_embedder:
         machines.resume_from(held)
-        machines.check(held, enabled, str(directory.path))
+        machines.check(held, enabled, "the data directory")
         return []
     builtin = machines.schemas()
-    machines.check({name: held[name] for name in held if name in builtin}, (), str(directory.path))
+    machines.check({name: held[name] for name in held if name in builtin}, (), "the data directory")
     return sorted(held.keys() - builtin.keys())
 
 

@@ -333,9 +333,7 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
     if marks or _setting(path, "peers"):
         cause += ", but this host has a list of peers, and joins them automatically"
         return simple_step("stopped", cause, launcher.start(me))
-    choices = (
-        "choose another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
-    )
+    choices = "choose another directory with -C, or create a node with `raftcluster init` or `raftcluster join`"
     # The archive outlives later nodes in this directory, so the alternatives for lost data may still apply.
     alternatives = [Alternative([HostCommand(me, "repair", choices)]), *_alternatives_without_data(me)]
     return Step("no-node", _last_teardown(path) or cause, me, alternatives)

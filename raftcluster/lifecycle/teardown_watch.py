@@ -71,7 +71,9 @@ def follow(
         threading.Event().wait(POLL_SECONDS)
     if len(last.get("signed", ())) < last.get("needed", 0):
         raise _unfinished("too few voters have signed the tombstone", directory, UNSIGNED_REMEDY)
-    raise _unfinished(f"it has not finished after {TEARDOWN_SECONDS:.0f} s", directory, "run raftcluster destroy again")
+    raise _unfinished(
+        f"it has not finished after {TEARDOWN_SECONDS:.0f} s", directory, "run `raftcluster destroy` again"
+    )
 
 
 def _unfinished(reason: str, directory: Path, remedy: str) -> InProgress:
@@ -102,7 +104,9 @@ def wait_until_removed(directory: Path) -> bool:
             return False
     if exists(marker):
         remedy = f"run {this_host_command(directory)}"
-        raise recast(Rejected(f"{directory} is not removed yet", subject=str(directory), remedy=remedy), InProgress)
+        raise recast(
+            Rejected("the data directory is not removed yet", subject=str(directory), remedy=remedy), InProgress
+        )
     return True
 
 

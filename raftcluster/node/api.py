@@ -395,7 +395,7 @@ class CoreNodeApi(Closing):
             return target
         voters = self._runtime.call(lambda replica: replica.journal.voters())
         if member is not None and member.role == "observer":
-            remedy = f"make it a voter first: raftcluster members role {member.name} voter"
+            remedy = f"make it a voter first: `raftcluster members role {member.name} voter`"
             raise Rejected(f"{node} is not a voter but an observer, and cannot lead", subject=str(node), remedy=remedy)
         if target is not None and target not in voters:
             text = f"{node} is not a voter at the moment"

@@ -103,7 +103,7 @@ class Exclusions(Background):
             remedy = "then stop the node that is wrong, and run raftcluster rejoin there"
             texts.setdefault("tables-differ", []).append(
                 f"{disagreement.span.table} differs between {_sides(disagreement, names)} "
-                f"(raftcluster verify shows the rows; {remedy})"
+                f"(`raftcluster verify` shows the rows; {remedy})"
             )
         return {code: "; ".join(sorted(each)) for code, each in texts.items()}
 

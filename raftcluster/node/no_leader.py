@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftcluster.errors import Unavailable
+from raftcluster.internal.error_classes import OTHER_CASES
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.refusals import Refused
 
@@ -24,7 +25,7 @@ def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unava
     refusals = mesh.refused_links()
     if partner and not refusals:
         text = f"no leader: {name} gave up its vote when it stopped, and is waiting for {partner}, which has newer data"
-        remedy = f"start {partner}; if its disk is lost, run raftcluster recover on {name}"
+        remedy = f"start {partner}; {OTHER_CASES}"
         return Unavailable(text, subject=name, remedy=remedy)
     if not refusals:
         return Unavailable(f"no leader within {seconds:g} s", subject=name, remedy=_START)

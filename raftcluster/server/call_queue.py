@@ -115,6 +115,6 @@ class CallQueue:
 
 
 def _refuse(connection: ClientConnection, message: CallRequest, reason: str) -> None:
-    remedy = "try again; if this persists, check `raftcluster status`"
+    remedy = "try again; for other cases, see `raftcluster status`"
     error = Unavailable(f"{message.method} was not started: {reason}", subject=message.method, remedy=remedy)
     connection.send(message.number, ERROR, describe(error))

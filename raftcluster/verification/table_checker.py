@@ -137,7 +137,7 @@ class TableChecker:
             return found
         raise Unavailable(
             "it did not apply the log entry at which the tables are compared",
-            remedy="check how far behind it is: raftcluster status",
+            remedy="check how far behind it is: `raftcluster status`",
         )
 
 

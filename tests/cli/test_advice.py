@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -33,6 +34,26 @@ def init(path: Path) -> None:
 def interrupt_teardown(path: Path, software: str) -> None:
     with DataDirectory.open(path) as directory:
         cleanup.mark(directory, "event", software)
+
+
+def test_wizard_errors_name_the_path_only_in_the_remedy(tmp_path: Path) -> None:
+    used, empty, missing = tmp_path / "used", tmp_path / "empty", tmp_path / "missing"
+    init(used)
+    empty.mkdir()
+    mistakes: list[tuple[Path, Callable[[], object]]] = [
+        (used, lambda: init(used)),
+        (tmp_path, lambda: init(tmp_path)),
+        (empty, lambda: raftcluster.Node.open(empty)),
+        (empty, lambda: raftcluster.rejoin(empty)),
+        (empty, lambda: raftcluster.backup.recover(empty, confirm="test")),
+        (empty, lambda: raftcluster.Client(empty).status()),
+        (missing, lambda: raftcluster.backup.verify(missing)),
+    ]
+    for path, mistake in mistakes:
+        with pytest.raises(raftcluster.RaftclusterError) as caught:
+            mistake()
+        assert str(tmp_path) not in caught.value.message
+        assert str(path) in caught.value.remedy
 
 
 def destroy_as_advised(path: Path, advice: str) -> None:
@@ -133,7 +154,7 @@ def test_restore_error_suggests_a_fix_that_keeps_the_backup(path: Path, backup: 
     assert "destroy --this-host" not in refused.stderr
 
     subprocess.run(shlex.split(find(r"(mv .*?), and", refused.stderr)), check=True)
-    (moved,) = shlex.split(find(r"restore from (.*?);", refused.stderr))
+    (moved,) = shlex.split(find(r"restore from (.*)\)", refused.stderr))
     assert run(path, "restore", moved, *ADDRESS).returncode == 0
 
 

@@ -18,7 +18,6 @@ from raftcluster import Service
 from raftcluster.cli.app import load_app
 from raftcluster.consensus.receipts import ROLLED_BACK, Evidence
 from raftcluster.objects import Counter
-from raftcluster.storage.disk import REBUILD
 from raftcluster.testing import Cluster
 from tests.support import commands
 from tests.support.helpers import eventually, free_ports
@@ -186,7 +185,7 @@ def test_schema_mismatch_on_join_or_restore_suggests_the_app_option(folder: Path
 def test_suggested_rejoin_command_includes_the_app_option_only_if_needed(machines: tuple[type, ...]) -> None:
     with Cluster(3, *machines, mail=False) as cluster:
         node = cluster[0]
-        node._on_health("failed", REBUILD)
+        node._on_health("failed", "log/ is corrupt")
         assert ("--app MODULE:NAME" in node.status()["alarms"]["storage"]) is bool(machines)
         cluster.stop(0)
         evidence = Evidence()
@@ -298,12 +297,12 @@ MISTAKES = {
     "shop.app": "is not MODULE:NAME",
     "shop.py:create()": "without a call",
     "my shop:app": "'my shop' is not the name of a module",
-    "absent.cluster:app": "has no module absent.cluster (install it there, or give the path",
+    "absent.cluster:app": f"has no module absent.cluster (install it for {sys.executable}, or give the path",
     "shop:app": "the current directory is not searched: write ./shop.py",
     "absent.py:app": "absent.py cannot be read: No such file or directory",
-    "store/shop:app": "store/shop is not a Python file",
-    "shop.py:visits": "shop.py) has no visits (did you mean Visits?)",
-    "shop.py:everything": "(did you mean Visits or Till or Sized?)",
+    "store/shop:app": "not a Python file (give a path that ends in .py in place of store/shop)",
+    "shop.py:visits": "shop.py: did you mean Visits?)",
+    "shop.py:everything": "did you mean Visits or Till or Sized?)",
     "shop.py:web": "names an object of type FastAPI, which is not a state machine or extension (name a replicated",
     "shop.py:FastAPI": "names the class FastAPI",
     "shop.py:create": "write `app = create()` in the module",
@@ -316,8 +315,8 @@ MISTAKES = {
     "needs.py:app": f"No module named 'a_missing_package' (install its dependencies for {sys.executable}",
     "script.py:app": "script exits the process when it is imported",
     "syntax.py:app": "importing syntax raised SyntaxError",
-    "queue.py:app": "another module is called queue (rename yours)",
-    "click.py:app": "another module is called click (rename yours)",
+    "queue.py:app": "another module is called queue (rename /",
+    "click.py:app": "another module is called click (rename /",
     "shop.v2.py:app": "cannot be imported under its name",
 }
 
@@ -347,7 +346,7 @@ def test_app_writable_by_other_users_is_not_imported_as_root(
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     with pytest.raises(raftcluster.Rejected) as caught:
         load_app("opt/shop.py:app")
-    assert caught.value.message.endswith(f"another user can change {named}")
+    assert caught.value.remedy.startswith(f"another user can change {named}: ")
     assert "shop" not in sys.modules
 
 
@@ -355,5 +354,5 @@ def test_app_owned_by_another_user_is_not_imported_as_root(folder: Path, monkeyp
     if os.geteuid() == 0:
         os.chown(folder / "shop.py", 65534, -1)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    with pytest.raises(raftcluster.Rejected, match="or run the command as its owner"):
+    with pytest.raises(raftcluster.Rejected, match="where only root can change it"):
         load_app("shop.py:app")

@@ -31,7 +31,7 @@ def leaves(group: click.Group, path: tuple[str, ...] = ()) -> list[tuple[tuple[s
 LEAVES = leaves(main)
 WITHOUT_A_NODE = set(
     (
-        "init,join,rejoin,serve,health,discover,add,preflight,artefact,push,setup,logs,events,restore,recover,"
+        "init,join,rejoin,serve,health,discover,inspect,preflight,artefact,push,setup,logs,events,restore,recover,"
         "backup verify,certs verify,certs request,certs export,certs import,web rules,web dashboard,"
         "version,completion"
     ).split(",")
@@ -74,9 +74,8 @@ def test_node_commands_exit_7_if_no_node_is_running(
     monkeypatch.chdir(tmp_path)
     result = CliRunner().invoke(main, given, input="name\n")
     assert result.exit_code == 7, result.output
-    assert str(tmp_path) in result.stderr
     if words == ("status",):
-        assert "holds no node" in result.stdout
+        assert f"{tmp_path} holds no node" in result.stdout
     else:
         assert f"raftcluster -C {tmp_path} serve" in result.stderr
     assert result.stderr.count("error: ") == 1
@@ -101,7 +100,7 @@ def test_cli_exits_with_code_7_when_no_node_is_running(tmp_path: Path) -> None:
     )
     assert done.returncode == 7
     assert json.loads(done.stdout)["error"]["code"] == "not-running"
-    assert done.stderr.startswith("error: no node answers at ")
+    assert done.stderr.startswith("error: no node answers (")
     assert done.stderr.count("\n") == 1
 
 

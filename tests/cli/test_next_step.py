@@ -267,7 +267,7 @@ def test_removed_host_rejoins_with_the_suggested_command(hosts: Hosts) -> None:
     hosts["mx2"].members.remove("mx1")
     failure = eventually(lambda: hosts["mx1"].failure)
     assert isinstance(failure, Removed)
-    assert "rejoin --invited" in failure.remedy
+    assert "destroy --this-host --keep-data" in failure.remedy
     hosts.stop("mx1")
     hosts.run_step(hosts.step("mx1"))
     hosts.wait_for_ok()

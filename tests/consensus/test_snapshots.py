@@ -373,7 +373,7 @@ def test_node_with_a_full_disk_does_not_fetch_snapshots(
     assert not receiver.offer_for(90)
     assert receiver.streams == 0
     first, second = caplog.messages
-    assert first.startswith(f"cannot fetch a snapshot from mx1: {tmp_path} has 0 MiB free")
+    assert first.startswith("cannot fetch a snapshot from mx1: the disk has 0 MiB free")
     assert second == f"{first} (119 more like this)"
 
     receiver.free_mib = 100

@@ -2,6 +2,8 @@
 
 The codes are taken from the places that raise them. A new class or code fails until it is listed below. It is a
 `Rejected` only if the request was not applied because of what it asks. A passing state is an `Unavailable`.
+
+A product shows an error's message in its own interface, so commands and local paths belong in the remedy.
 """
 
 from __future__ import annotations
@@ -14,11 +16,13 @@ from functools import cache
 from typing import NamedTuple
 
 from raftcluster.calls import protocol
+from raftcluster.cli.command_table import SECTIONS
 from raftcluster.consensus import operations
 from raftcluster.errors import InProgress, OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.machines.machine_parts import rejected
 from raftcluster.membership.temporary import classified
+from tests.conventions.error_texts import ErrorTexts
 from tests.support.checkout import ROOT, files
 
 FOLDERS = ("raftcluster", "cli", "storage", "transport")
@@ -64,6 +68,32 @@ REVIEWED = {
     "raftcluster.mail.greylist.machine.tombstones": "A limit, like `RateExceeded`.",
 }
 """Plain rejections whose text suggests a passing state, by module."""
+
+COMMAND = rf"raftcluster (?:{'|'.join(name for section in SECTIONS.values() for name in section)})\b"
+COMMAND_LINE = rf"{COMMAND}|(?<![\w-])--[a-z]|_command\("
+LOCAL_PATH = (
+    r"(?<![\w}./:])/\w+/|\{(?:[\w.]*[._])?(?:path|root|file|folder|directory|executable|volume)\}|\{Path\([^{}]*\)\}"
+)
+NOT_LOCAL_PATHS = ("raftcluster.objects.succession", "raftcluster.server.web.routes")
+"""Modules whose `path` is that of a field or of a URL."""
+READERS = (
+    "raftcluster.hosts.discovery.keepalived",
+    "raftcluster.mail.greylist.importers.",
+    "raftcluster.mail.greylist.lists.file_import",
+    "raftcluster.mail.greylist.records.record_file",
+)
+"""Modules that report a fault in a file as a compiler does, after the name that the caller has given."""
+FALLBACK = r"[;.] (?i:if|or|otherwise|to) |, or .*, or "
+"""A remedy that goes on with another step, for the case that its first does not apply."""
+CLUSTER_PACKAGES = tuple(
+    f"raftcluster.{name}." for name in ("calls", "hosts", "lifecycle", "membership", "node", "storage", "transport")
+)
+STORED = (
+    "raftcluster.membership.state.",
+    "raftcluster.membership.trust.endorsement",
+    "raftcluster.membership.trust.generations",
+)
+"""Modules of `apply`, whose texts never change. `classified` rewords their remedies."""
 
 
 class Site(NamedTuple):
@@ -187,3 +217,42 @@ def test_no_plain_rejection_advises_to_wait_unless_it_was_reviewed() -> None:
         and SOUNDS_PASSING.search(ast.unparse(node))
     }
     assert suspects == REVIEWED.keys()
+
+
+@cache
+def _texts() -> dict[str, ErrorTexts]:
+    classes = " ".join(CLASSES.values()).split()
+    return {module: ErrorTexts(tree, classes) for module, tree in _sources().items()}
+
+
+def _messages() -> Iterator[tuple[str, int, str]]:
+    for module, found in _texts().items():
+        yield from ((module, *each) for each in found.messages)
+
+
+def _remedies() -> Iterator[tuple[str, int, str]]:
+    for module, found in _texts().items():
+        for line, text in found.remedies:
+            yield module, line, classified(Rejected("", remedy=text)).remedy if module.startswith(STORED) else text
+
+
+def test_no_message_has_a_command_line() -> None:
+    assert [each for each in _messages() if re.search(COMMAND_LINE, each[2])] == []
+
+
+def test_no_message_has_a_local_path() -> None:
+    checked = (each for each in _messages() if not each[0].startswith(NOT_LOCAL_PATHS + READERS))
+    assert [each for each in checked if re.search(LOCAL_PATH, each[2])] == []
+
+
+def test_remedy_about_the_cluster_has_no_list_of_fallbacks() -> None:
+    assert [each for each in _remedies() if each[0].startswith(CLUSTER_PACKAGES) and re.search(FALLBACK, each[2])] == []
+
+
+def test_command_in_a_remedy_has_backticks_unless_it_is_for_another_host() -> None:
+    """The command line adds the user's -C to a command in backticks."""
+    assert [
+        (module, line, text)
+        for module, line, text in _remedies()
+        if re.search(f"(?<!`){COMMAND}", text) and not re.search(r"\b(there|on (a|another|one|each|the new|\{))", text)
+    ] == []

@@ -80,7 +80,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         seal(newer)
         code, told, said = site.command("push", *options(newer), "--upgrade", *site.names)
         assert code == 17, said
-        assert f"mx2.test has version {VERSION} from the Debian package" in said
+        assert f"mx2.test has version {VERSION} from another installation" in said
         assert unit_property(packaged, "MainPID") == pid
         assert [exists(each, PREFIX) for each in site.machines] == [False] * 3
         assert not exists(packaged, UNIT)

@@ -77,7 +77,7 @@ def test_status_explains_how_to_enable_the_control_socket(single: Cluster) -> No
     assert "raftcluster.Service" in done.stdout
     assert " serve" not in done.stdout
     advice = commands.run(single.path(0), "members").stderr
-    assert advice.index("wait a few seconds") < advice.index("raftcluster.Service")
+    assert f"try again in a few seconds; for other cases, see `raftcluster -C {single.path(0)} status`" in advice
 
     single.stop(0)
     assert f"raftcluster -C {single.path(0)} serve" in commands.run(single.path(0), "status").stdout

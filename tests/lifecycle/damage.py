@@ -27,6 +27,7 @@ import pytest
 from raftcluster import Node, RaftclusterError, Service
 from raftcluster.consensus.ports import Bounds
 from raftcluster.internal import limits
+from raftcluster.internal.error_classes import OTHER_CASES
 from raftcluster.lifecycle import scrub
 from raftcluster.status import AlternativeRow, CommandRow, NextStep
 from raftcluster.testing.cluster import SETTINGS
@@ -221,6 +222,7 @@ class Trial:
             assert "error" not in preview
             return True
         print(refusal)
+        assert str(self.path) not in refusal.message
         assert refusal.message in verified.stderr, "verify --offline does not name what serve refuses"
         assert refusal.message in step["cause"] or step["code"] == "no-node"
         if "error" in preview:
@@ -228,7 +230,7 @@ class Trial:
         elif preview["config_revision"] < ALL:
             assert refusal.message in preview["possible_loss"]
         if self.case.size == 1 and "recover" in refusal.remedy:
-            assert refusal.remedy in run(self.path, "rejoin").stderr
+            assert refusal.remedy.removesuffix(OTHER_CASES) in run(self.path, "rejoin").stderr
         return False
 
     def is_accepted(self) -> bool:

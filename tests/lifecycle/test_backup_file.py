@@ -58,8 +58,8 @@ def verify_refusal(path: Path) -> Refusal:
     with pytest.raises(Refusal) as caught:
         verify(path)
     assert isinstance(caught.value, BackupDamaged | BackupForeign)
-    assert str(path) in caught.value.message
-    assert caught.value.remedy
+    assert str(path) not in caught.value.message
+    assert str(path) in caught.value.remedy
     return caught.value
 
 

@@ -306,7 +306,7 @@ def test_recovery_interrupted_at_any_step_can_be_retried(
                 break
         if (path / "recover.json").exists():
             decided += 1
-            with pytest.raises(StorageRefusal, match="`raftcluster recover` was started"):
+            with pytest.raises(StorageRefusal, match="an earlier recover was started"):
                 Node.open(path, machines=[Counter()], ready_seconds=0)
             assert backup.preview(path, machines=[Counter()]).unfinished
             plan = (path / "recover.json").read_bytes()

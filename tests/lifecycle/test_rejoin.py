@@ -203,7 +203,7 @@ def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monkey
             die_in_rejoin(path, failpoint)
         assert {each.stat().st_uid for each in path.rglob("*")} == {owner}
         give_directory_to(os.geteuid())
-        with pytest.raises(StorageRefusal, match="`raftcluster rejoin` was started"):
+        with pytest.raises(StorageRefusal, match="an earlier rejoin was started"):
             cluster.start(2)
         give_directory_to(owner)
         done = json.loads(command(path).stdout)
@@ -227,9 +227,9 @@ def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monkey
         monkeypatch.setattr(join_protocol, "PROGRESS_INTERVAL", 2.0)
         error = refusal(cluster.path(1), Unavailable)
         assert error.code == "no-quorum"
-        assert "raftcluster recover" in error.remedy
+        assert error.remedy.startswith("start a majority of the other members")
         cluster.stop(0)
-        with pytest.raises(Unavailable, match="raftcluster recover"):
+        with pytest.raises(Unavailable, match="when a majority of the other members is running"):
             raftcluster.rejoin(cluster.path(1))
 
 

@@ -36,7 +36,7 @@ def test_member_cannot_take_an_address_that_is_still_in_use() -> None:
     with pytest.raises(Rejected) as caught:
         record_address("n1", taken, lambda: log.view, lambda words: log.apply(*words), recorded_address)
     assert caught.value.code == "address-taken"
-    assert "if mx2 has moved too" in caught.value.remedy
+    assert "first give mx2 another address" in caught.value.remedy
     assert log.view.members == before
 
 

@@ -319,8 +319,8 @@ def test_unreadable_file_error_includes_the_path_and_suggests_a_fix(
     for ask in (verify, cleanup.is_marked, lambda where: list(raftcluster.read_events(where)), raftcluster.read_logs):
         with pytest.raises(Refusal) as caught:
             ask(path)
-        assert str(path) in caught.value.message
-        assert caught.value.remedy
+        assert str(path) not in caught.value.message
+        assert str(path) in caught.value.remedy
 
 
 def test_search_for_root_keys_fails_if_a_directory_is_unreadable(

@@ -128,7 +128,7 @@ def test_removing_the_leader_under_load_loses_no_writes(tmp_path: Path) -> None:
         with pytest.raises(Removed) as caught:
             Node.open(cluster.path(leader), machines=[Counter()], ready_seconds=0)
         assert caught.value.exit_code == 13
-        assert "rejoin --invited" in str(caught.value)
+        assert "destroy --this-host --keep-data" in caught.value.remedy
         assert isinstance(revive(describe(caught.value)), Removed), "over the control socket too"
         event_names = [each["event"] for each in raftcluster.read_events(cluster.path(leader))]
         assert event_names.count("node-removed") == 1
@@ -159,7 +159,7 @@ def test_member_can_be_removed_only_if_a_quorum_remains(tmp_path: Path) -> None:
         with pytest.raises(TryAgain) as caught:
             node.members.remove(f"mx{other}")
         assert caught.value.code == "no-quorum"
-        assert "raftcluster recover" in caught.value.remedy
+        assert caught.value.remedy.startswith("start them")
         assert [each.name for each in node.members.list()] == sorted([f"mx{leader}", f"mx{other}"])
 
 

@@ -59,7 +59,7 @@ def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monke
             patched.setattr(node.members, "_quorum", lambda: Quorum(everyone, everyone))
             with pytest.raises(TryAgain, match=f"by all members yet; missing: {dead}") as caught:
                 node.members.enable_feature(FEATURE, deadline=0)
-        assert caught.value.remedy.startswith("try again")
+        assert caught.value.remedy.endswith("then try again")
 
         with closing(ControlServer(node, node._directory.path / "control.sock")) as server:
             server.start()

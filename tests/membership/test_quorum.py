@@ -35,7 +35,7 @@ def test_no_member_is_removed_without_a_quorum() -> None:
         with pytest.raises(TryAgain) as caught:
             quorum_of(2, "0").check_removal(gone, NAMES)
         assert caught.value.code == "no-quorum"
-        assert "recover" in caught.value.remedy
+        assert caught.value.remedy == "start them; for other cases, see `raftcluster status`"
 
 
 def test_a_learner_can_be_removed_whenever_there_is_a_quorum() -> None:
@@ -78,7 +78,7 @@ def test_removal_is_refused_if_too_few_voters_remain_to_approve_certificates() -
 
 
 def test_removal_is_refused_if_the_only_manifest_signer_is_down() -> None:
-    with pytest.raises(TryAgain, match=r"mx0 is down.*raftcluster recover") as caught:
+    with pytest.raises(TryAgain, match=r"mx0 is down.*start it once more") as caught:
         quorum_of(3, "12").check_endorsers("n0", ["n0"], ["n0", "n1", "n2"], NAMES)
     assert caught.value.code == "endorsement-needed"
 

@@ -34,7 +34,6 @@ from tests.support.helpers import eventually
 
 START = "systemctl start raftcluster"
 STOP = "systemctl stop raftcluster"
-RECOVER = f"on mx1: {STOP}, then raftcluster recover, then {START}"
 
 
 def advice_for(situation: Situation) -> NextStep:
@@ -271,7 +270,7 @@ def test_suggested_fix_does_not_describe_a_running_host_as_lost() -> None:
         steps.append(next_step(Situation("mx1", standings, voters, voters)))
     stops = 0
     for step in filter(None, steps):
-        assert not re.search(r"if (\w+) is gone for good, on \1:", step.to_remedy())
+        assert "gone for good" not in step.to_remedy()
         value = step.to_value()
         assert not missing_on_screen(value, "\n".join(step_lines(value)))
         for alternative in value["alternatives"]:
@@ -352,20 +351,29 @@ def test_status_suggests_starting_an_unreachable_observer_before_recovery() -> N
     assert "raftcluster recover" in step["if_gone"]["command"]
 
 
-def test_member_down_alarm_suggests_removing_the_member() -> None:
-    assert "on mx1: raftcluster members remove mx3" in remedies(sample_of(3), "id3")["member-down"]
+def test_member_down_alarm_gives_one_step_and_points_to_the_status() -> None:
+    assert remedies(sample_of(3), "id3")["member-down"] == (
+        f"if the node on mx3 is stopped, on mx3: {START}; for other cases, see `raftcluster status`"
+    )
 
 
 @pytest.mark.parametrize(("size", "down"), [(2, ["id2"]), (3, ["id2", "id3"]), (4, ["id3", "id4"])])
-def test_quorum_loss_alarms_suggest_recovery_instead_of_member_removal(size: int, down: list[str]) -> None:
-    found = remedies(sample_of(size), *down)
-    assert "members remove" not in found["member-down"]
-    assert RECOVER in found["no-quorum"]
+def test_host_without_a_quorum_shows_one_short_remedy(size: int, down: list[str]) -> None:
+    alarms = [each.alarm for each in of_quorum(sample_of(size), down, ())]
+    assert len(alarms) == len(down) + 1
+    ((code, remedy),) = [(each.code, each.remedy) for each in alarms if each.remedy]
+    assert code == "no-quorum"
+    assert START in remedy
+    assert len(remedy) <= 120
+
+    shown = "\n".join(step_lines(first_step(sample_of(size).situation(down), alarms).to_value()))
+    assert "raftcluster recover" in shown
+    assert "members remove" not in shown
 
 
 def test_recovery_is_advised_if_the_nonvoter_in_a_two_node_cluster_is_down() -> None:
-    found = remedies(replace(sample_of(2), voters={"id1"}), "id2")
-    assert RECOVER in found["member-down"]
+    step = advice_for(replace(sample_of(2), voters={"id1"}).situation(["id2"]))
+    assert "raftcluster recover" in step["if_gone"]["command"]
 
 
 @pytest.mark.slow
@@ -383,10 +391,9 @@ def test_recovery_is_not_suggested_while_an_incompatible_peer_is_running(
         monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
         with Node.open(cluster.path(1), machines=[Rows(), Added()], ready_seconds=0, **SETTINGS) as node:
             for each in (node, cluster[0]):
-                eventually(lambda: "schemas differ: added" in remedy(each, "member-down"))  # noqa: B023
                 eventually(lambda: "schemas differ: added" in remedy(each, "no-quorum"))  # noqa: B023
             cluster.kill(0)
-            eventually(lambda: " recover --app MODULE:NAME" in remedy(node, "no-quorum"))
+            eventually(lambda: " recover --app MODULE:NAME" in str(node.status()["next_step"]))
         cluster.start(0)
         cluster.start(1)
 
@@ -620,7 +627,6 @@ def test_repair_instructions_for_any_partition_fit_on_one_screen(
         assert step.host in missing
         repair = f"repair the network path from {me} to {step.host}.example.org:9777"
         assert repair in alternative_if(value, f"not-stopped {step.host}")["commands"][0]["text"]
-        assert repair in step.to_remedy()
         assert len(step.to_remedy()) <= limits.ALARM_TEXT_LENGTH
         for alternative in value["alternatives"]:
             if any(line.endswith("recover") for line in command_lines(alternative)):

@@ -74,7 +74,7 @@ def test_client_refuses_an_outdated_node(node, tmp_path, monkeypatch):
             lambda: asyncio.run(client.config.aset("a", 1)),
             lambda: list(client.logs()),
         ):
-            with pytest.raises(Unavailable, match=r"before 2\.0.*to 2\.0 first, or stop .*restart the node"):
+            with pytest.raises(Unavailable, match=r"before 2\.0.*restart the node.*to 2\.0 first, or stop "):
                 call()
         # The node is running, so `destroy --this-host` must neither wait for it to exit nor go on without it.
         with pytest.raises(Unavailable, match=r"before 2\.0.*run this command again"):

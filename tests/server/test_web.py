@@ -262,7 +262,7 @@ def test_web_server_reloads_its_certificate_without_a_restart(tmp_path: Path, ca
     with pytest.raises(Refusal, match="remove both files"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
         pass
     (tmp_path / "web/key.pem").write_bytes(bytes(2**20 + 1))
-    with pytest.raises(Refusal, match="pem has more than"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
+    with pytest.raises(Refusal, match=r"has more than.*\.pem"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
         pass
 
 

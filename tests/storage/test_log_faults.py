@@ -99,7 +99,7 @@ def test_log_resumes_after_running_out_of_file_descriptors(tmp_path: Path, monke
         eventually(lambda: log.health == "full", what="health")
         with pytest.raises(StorageFull, match="Too many open files") as caught:
             log.block()
-        assert caught.value.remedy == "allow this process more open files"
+        assert caught.value.remedy.startswith("allow this process more open files")
     eventually(lambda: log.health == "ok", what="health")
     log.close()
     assert load_log(tmp_path) == image(1, 1, 3_000)

@@ -152,8 +152,7 @@ def _unresolved(names: Sequence[str]) -> BadHost:
     return BadHost(
         f"no address is known for {', '.join(names)}",
         subject=", ".join(names),
-        remedy="give its address, or enter the name in DNS or /etc/hosts, or give it a HostName in ssh_config at which "
-        "the other hosts reach it too",
+        remedy="give its address, or enter the name in DNS or /etc/hosts",
     )
 
 
@@ -210,7 +209,7 @@ def _mixed(hosts: Iterable[CheckedHost], own: str | None) -> MixedRealms | None:
         f"these hosts cannot form one cluster, {reason} -- "
         + "; ".join(f"{', '.join(names)}: {realm}" for realm, names in offenders),
         subject=", ".join(name for _, names in offenders for name in names),
-        remedy="omit the hosts of other realms, enroll all in one (realm join), or unenroll all (realm leave)",
+        remedy="omit the hosts of other realms, or enroll all in one (realm join)",
     )
 
 

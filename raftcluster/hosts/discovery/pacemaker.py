@@ -51,7 +51,7 @@ class Pacemaker:
             try:
                 return parse(site.run(*command.split()))
             except (Refusal, Unavailable) as error:
-                remarks.append(error.message)
+                remarks.append(str(error))
                 return None
 
         if not site.has("crm_node") and not site.has("corosync-cmapctl"):

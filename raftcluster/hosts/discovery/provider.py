@@ -77,9 +77,13 @@ class Site:
         except FileNotFoundError:
             return None
         except PermissionError as error:
-            raise MissingPrivilege(f"{path} cannot be read by this user", subject=path, remedy="run as root") from error
+            raise MissingPrivilege(
+                f"{Path(path).name} cannot be read by this user", subject=path, remedy=f"run as root to read {path}"
+            ) from error
         except OSError as error:
-            raise Refusal(f"{path} cannot be read: {error.strerror}", subject=path) from error
+            raise Refusal(
+                f"{Path(path).name} cannot be read: {error.strerror}", subject=path, remedy=f"check {path}"
+            ) from error
         except Rejected as error:
             raise Refusal(error.message, subject=path, remedy=error.remedy) from error
 

@@ -19,10 +19,7 @@ from raftcluster.internal.system.directory_owner import as_caller, caller_identi
 
 SECONDS: Final = 20.0
 PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
-WITHOUT: Final = (
-    "or continue without it: --no-firewall (in Python firewall=False, or set_firewall for an existing node); "
-    "then mutual TLS alone protects the port"
-)
+WITHOUT: Final = "or leave the port to mutual TLS alone with --no-firewall (in Python firewall=False or set_firewall)"
 
 Json = Any
 
@@ -124,7 +121,7 @@ class Nft:
         try:
             done = _execute([command, *arguments], stdin)
         except (OSError, subprocess.TimeoutExpired) as error:
-            raise Refusal(f"nft did not run: {error}", subject="nft", remedy=WITHOUT) from error
+            raise Refusal(f"nft did not run: {error}", subject="nft", remedy=f"repair nft, {WITHOUT}") from error
         # In an application that ignores SIGCHLD, or collects its children itself, the status is always 0.
         if done.returncode == 0 and "Error:" not in done.stderr:
             return done.stdout
@@ -133,7 +130,7 @@ class Nft:
             raise MissingPrivilege(
                 f"this user is not permitted to use nft: {complaint}",
                 subject="nft",
-                remedy=f"run as root, or grant CAP_NET_ADMIN, {WITHOUT}",
+                remedy=f"run as root or with CAP_NET_ADMIN, {WITHOUT}",
             )
         raise Refusal(f"nft failed: {complaint}", subject="nft", remedy=f"see `nft list ruleset`, {WITHOUT}")
 

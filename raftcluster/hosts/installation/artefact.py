@@ -47,7 +47,7 @@ GLIBC: Final = 28
 USE_PREBUILT: Final = (
     "run `raftcluster artefact FOLDER` where pip can reach a package index, and pass --artefact FOLDER"
 )
-_REBUILD: Final = "build a new one in an empty folder: raftcluster artefact FOLDER"
+_REBUILD: Final = "build a new one in an empty folder: `raftcluster artefact FOLDER`"
 _NAME: Final = re.compile(
     r"(?P<project>[A-Za-z0-9._]+)-(?P<version>[A-Za-z0-9._+!]+)(-\d[^-]*)?-(?P<tag>[^-]+)-(?P<abi>[^-]+)"
     r"-(?P<platform>[^-]+)\.(whl|tar\.gz)"
@@ -142,13 +142,15 @@ def read(folder: Path) -> Artefact:
     """Read and verify the artifact in `folder`. Raises `Refusal` if it is invalid or was modified."""
 
     def invalid(reason: str) -> Refusal:
-        return Refusal(f"{folder} {reason}", subject=str(folder), remedy=_REBUILD)
+        return Refusal(f"the artefact {reason}", subject=str(folder), remedy=f"in place of {folder}, {_REBUILD}")
 
     try:
         text = _content(folder / SUMS, ARTEFACT_SUMS_BYTES).decode()
         artefact = Artefact(folder, list_wheels(folder))
-    except (OSError, UnicodeDecodeError) as error:
-        raise invalid(f"is not a wheelhouse: {error}") from error
+    except OSError as error:
+        raise invalid(f"is not a wheelhouse: {Path(error.filename or SUMS).name}: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise invalid(f"is not a wheelhouse: {SUMS}: {error}") from error
     if artefact.sums != text:
         differing = {line.rpartition(" ")[2] for line in {*text.splitlines()} ^ {*artefact.sums.splitlines()}}
         raise invalid(f"does not match its checksums: {', '.join(sorted(differing)) or f'the order in {SUMS}'}")
@@ -182,9 +184,9 @@ def list_wheels(folder: Path) -> tuple[Wheel, ...]:
     files = sorted((folder / WHEELS).iterdir())
     if sum(each.stat().st_size for each in files) > ARTEFACT_BYTES:
         raise Refusal(
-            f"{folder / WHEELS} has more than {ARTEFACT_BYTES} bytes",
+            f"the artefact has more than {ARTEFACT_BYTES} bytes",
             subject=str(folder),
-            remedy=f"remove the wheels that {PACKAGE} does not need",
+            remedy=f"remove the wheels that {PACKAGE} does not need from {folder / WHEELS}",
         )
     found = []
     for file in files:
@@ -200,7 +202,7 @@ def _content(file: Path, most: int) -> bytes:
         try:
             return read_limited(opened, most, _REBUILD, str(file))
         except Rejected as error:
-            raise Refusal(error.message, subject=str(file), remedy=_REBUILD) from error
+            raise Refusal(error.message, subject=str(file), remedy=error.remedy) from error
 
 
 def _parse(name: str) -> re.Match[str]:

@@ -49,7 +49,11 @@ def build(folder: Path) -> Artefact:
     If raftcluster is running from an artifact, the result is a copy of that one.
     """
     if exists(folder) and any(folder.iterdir()):
-        raise Refusal(f"{folder} is not empty", subject=str(folder), remedy="name a folder that does not exist yet")
+        raise Refusal(
+            "the folder is not empty",
+            subject=str(folder),
+            remedy=f"in place of {folder}, name a folder that does not exist yet",
+        )
     folder.mkdir(parents=True, exist_ok=True)
     try:
         if (source := installed_from()) is not None:
@@ -139,9 +143,9 @@ def _pip_command() -> list[str]:
     if shipped := sorted(Path(folder).glob("pip-*.whl")):
         return [sys.executable, f"{shipped[-1]}/pip"]
     raise Refusal(
-        f"pip is needed to fetch the libraries for the hosts, and {sys.executable} has none",
+        "pip is needed to fetch the libraries for the hosts, and this Python has none",
         subject="pip",
-        remedy=f"install pip (on Debian and Ubuntu: apt install python3-venv), or {USE_PREBUILT}",
+        remedy=f"install pip for {sys.executable} (on Debian and Ubuntu: apt install python3-venv), or {USE_PREBUILT}",
     )
 
 

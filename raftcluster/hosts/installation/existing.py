@@ -27,9 +27,9 @@ def check_existing(found: InstalledState, artefact: Artefact, place: HostPaths, 
     if found.adopted:
         if upgrade and found.version != artefact.version:
             raise Refusal(
-                f"{host} has version {found.version} from {describe_program(found.adopted)}, which push leaves alone",
+                f"{host} has version {found.version} from another installation, which push leaves alone",
                 subject=host,
-                remedy="upgrade it in the way in which it was installed, "
+                remedy=f"upgrade {describe_program(found.adopted)} in the way in which it was installed, "
                 'see "Upgrade the hosts" in docs/cluster/backup.md, and name only the other hosts here',
             )
     elif found.node and not upgrade:
@@ -39,7 +39,7 @@ def check_existing(found: InstalledState, artefact: Artefact, place: HostPaths, 
             raise Refusal(
                 f"{host} is a node of another release" + (f", {release}" if release else ""),
                 subject=host,
-                remedy="raftcluster push --upgrade with the names of the members replaces the program, node by node",
+                remedy="`raftcluster push --upgrade` with the names of the members replaces the program, node by node",
             )
 
 
@@ -47,9 +47,9 @@ def check_service(found: InstalledState, place: HostPaths, host: str) -> None:
     """Raise `Refusal` if starting the host's service would start another node than the one in `place`."""
     if found.other_directory:
         raise Refusal(
-            f"the service on {host} is for the data directory {found.other_directory}, not {place.directory}",
+            f"the service on {host} is for another data directory",
             subject=host,
-            remedy=f"give -C {found.other_directory}, or change the directory in {UNIT} there",
+            remedy=f"give -C {found.other_directory} in place of {place.directory}, as {UNIT} does there",
         )
 
 

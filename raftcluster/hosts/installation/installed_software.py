@@ -80,7 +80,7 @@ def remove(prefix: str) -> None:
     result = run([f"{prefix}/uninstall", "destroyed"], "", SECONDS)
     if result.status != 0:
         raise Refusal(
-            f"{prefix} was not removed: {result.complaint}",
+            f"the program was not removed: {result.complaint}",
             subject=prefix,
             remedy=f"fix the problem, then run {prefix}/uninstall",
         )

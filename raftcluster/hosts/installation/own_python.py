@@ -128,7 +128,7 @@ def _patchelf(wheel: Path, *words: str | Path) -> str:
         os.fchmod(descriptor, 0o700)
         result = run([f"/proc/{os.getpid()}/fd/{descriptor}", *map(str, words)], "", SECONDS)
     if result.status != 0:
-        raise Refusal(f"{sys.executable} cannot be packed: {result.complaint}", subject=PYTHON, remedy=USE_PREBUILT)
+        raise Refusal(f"this Python cannot be packed: {result.complaint}", subject=PYTHON, remedy=USE_PREBUILT)
     return result.out.strip()
 
 

@@ -92,7 +92,7 @@ class TargetHost:
             raise Refusal(
                 f"{self.name} lacks {', '.join(self.facts.lacks)}, or has only BusyBox's",
                 subject=self.name,
-                remedy="see raftcluster preflight for the command that installs them",
+                remedy="see `raftcluster preflight` for the command that installs them",
             )
         if found.installed and found.copied == artefact.hash:  # This is how a host returns to its release of 2.0.
             return
@@ -100,12 +100,12 @@ class TargetHost:
             raise Refusal(
                 f"{self.name} cannot install the artefact of version {artefact.version}, which has no Python",
                 subject=self.name,
-                remedy=f"build a new one (raftcluster artefact FOLDER), or push it with raftcluster {artefact.version}",
+                remedy=f"build a new one (`raftcluster artefact FOLDER`), or push it with version {artefact.version}",
             )
         self._check_platform(artefact)
         if found.noexec:
             raise Refusal(
-                f"{self.name} runs no program from {self.place.prefix}, because {found.noexec} is mounted noexec",
+                f"{self.name} cannot run the program, because the file system for it is mounted noexec",
                 subject=self.name,
                 remedy=f"remove noexec from its line in /etc/fstab, and run: mount -o remount,exec {found.noexec}",
             )

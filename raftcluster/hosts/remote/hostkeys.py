@@ -102,7 +102,9 @@ def pin(file: Path, name: str, accepted: Iterable[HostKey]) -> None:
             os.fsync(opened.fileno())
     except OSError as error:
         raise Refusal(
-            f"{file} cannot be written: {error.strerror}", subject=str(file), remedy=OTHER_FILE_REMEDY
+            f"the hosts' keys cannot be written: {error.strerror}",
+            subject=str(file),
+            remedy=f"in place of {file}, {OTHER_FILE_REMEDY}",
         ) from error
 
 

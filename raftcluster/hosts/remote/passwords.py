@@ -71,8 +71,7 @@ def _executable_directory() -> str:
         if os.access(folder, os.W_OK) and not os.statvfs(folder).f_flag & os.ST_NOEXEC:
             return folder
     raise Refusal(
-        "the password cannot be passed to ssh: "
-        f"no program can be written and run in {', '.join(filter(None, folders))}",
+        "the password cannot be passed to ssh: no program can be written and run in a temporary folder",
         subject=folders[0],
         remedy="set TMPDIR to a folder that is not mounted noexec, or log in with a key",
     )
@@ -131,6 +130,6 @@ class Sudo:
             raise MissingPrivilege(
                 f"{self.host}: the account cannot become root: {result.complaint}",
                 subject=self.host,
-                remedy="give the account's own password, allow the account to use sudo, or use another account",
+                remedy="use an account that may use sudo, and give its own password",
             )
         return access

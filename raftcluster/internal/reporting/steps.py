@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from raftcluster.internal.error_classes import OTHER_CASES
 from raftcluster.status import AlternativeRow, CommandRow, ConditionCode, ConditionRow, LossRow, NextStep, StepAction
 
 NAMES_SHOWN: Final = 5
@@ -179,24 +180,15 @@ class Step:
         )
 
     def to_remedy(self) -> str:
-        """Format the step as the remedy of an alarm or error.
-
-        The text has the most likely alternative, any advice about the network, and what to do if the hosts are lost.
-        """
+        """Format the most likely alternative as the remedy of an alarm or error."""
         likeliest = self.alternatives[0]
         remedy = describe_commands(likeliest.commands)
         if likeliest.conditions:
             remedy = f"if {' and '.join(map(str, likeliest.conditions))}, {remedy}"
         if likeliest.loss is not None:
             remedy += f", which loses {likeliest.loss.text}"
-        for alternative in self.alternatives[1:]:
-            remedy += "".join(f"; {each.text}" for each in alternative.commands if each.action == "network")
-        hosts, last_resort = self._last_resort()
-        if last_resort is not None:
-            verb = "is" if len(hosts) == 1 else "are"
-            premise = last_resort.premise or f"{some_names(hosts)} {verb} gone for good"
-            remedy += f"; if {premise}, {last_resort.to_remedy()}"
-        return remedy
+        has_others = len(self.alternatives) > 1 or self.if_gone is not None
+        return f"{remedy}; {OTHER_CASES}" if has_others else remedy
 
     def _last_resort(self) -> tuple[list[str], Step | None]:
         """Follow the `if_gone` chain past the steps that only repeat this advice for another host.

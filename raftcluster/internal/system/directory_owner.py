@@ -175,7 +175,7 @@ def check_may_run_node(directory: Path) -> None:
     """Raise `StorageRefusal` if `would_lock_out_owner`."""
     if would_lock_out_owner(directory):
         raise StorageRefusal(
-            f"{directory} belongs to another user, who could not use the files that root's node would write",
+            "the data directory belongs to another user, who could not use the files that root's node would write",
             subject=str(directory),
             remedy=owner_remedy(directory),
         )
@@ -229,9 +229,9 @@ def refuse_foreign_links(directory: Path, paths: Iterable[Path] | None = None) -
                 continue
             if not os.path.exists(path) or path.stat().st_uid not in (owner.st_uid, found.st_uid):
                 raise StorageRefusal(
-                    f"{path} is another user's link to a file that is not theirs, so root does not follow it",
+                    f"{path.name} is another user's link to a file that is not theirs, so root does not follow it",
                     subject=str(path),
-                    remedy=f"remove the link, or run the command as the owner of {directory}",
+                    remedy=f"remove {path}, or run the command as the owner of {directory}",
                 )
 
 

@@ -450,10 +450,10 @@ class BackupReader(Closing):
         if begin != MAGIC and not self._has_files:
             if newer := _ANY_FORMAT.match(begin):
                 raise BackupForeign(
-                    f"{self._name} has backup format {newer[1].decode()}, "
+                    f"the file has backup format {newer[1].decode()}, "
                     f"but this program reads only up to {FORMAT_WITH_FILES}",
                     subject=self._name,
-                    remedy="restore it with the version that wrote it",
+                    remedy=f"restore {self._name} with the version that wrote it",
                 )
             raise _damaged(self._name, "it does not start with a backup header" if begin else "it is empty")
         self.sum = hashlib.sha256(begin).digest()
@@ -490,18 +490,22 @@ class BackupReader(Closing):
 
 
 def _damaged(name: str, reason: str) -> BackupDamaged:
-    return BackupDamaged(f"{name} is not an intact backup: {reason}", subject=name, remedy="use another backup")
+    return BackupDamaged(
+        f"the file is not an intact backup: {reason}", subject=name, remedy=f"use another backup than {name}"
+    )
 
 
 def _refusal(path: Path, error: OSError) -> RaftclusterError:
     """Convert an `OSError` on the file `path` into the matching `RaftclusterError`."""
-    text = f"{path}: {error.strerror}"
+    text = f"the backup's file cannot be used: {error.strerror}"
     if error.errno == errno.EEXIST:
-        return Refusal(f"{path} already exists", subject=str(path), remedy="choose another file, or remove it")
+        return Refusal("the file already exists", subject=str(path), remedy=f"choose another file than {path}")
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
-        return MissingPrivilege(text, subject=str(path), remedy="choose a file that this user can access")
+        return MissingPrivilege(
+            text, subject=str(path), remedy=f"choose a file that this user can access in place of {path}"
+        )
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return StorageFull(text, subject=str(path), remedy="free disk space, or choose a file on another disk")
+        return StorageFull(text, subject=str(path), remedy=f"free disk space for {path}")
     if error.errno == errno.EIO:
-        return StorageFailed(text, subject=str(path), remedy="check the disk")
-    return Refusal(text, subject=str(path), remedy="choose a usable file")
+        return StorageFailed(text, subject=str(path), remedy=f"check the disk of {path}")
+    return Refusal(text, subject=str(path), remedy=f"choose a usable file in place of {path}")

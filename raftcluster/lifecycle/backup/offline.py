@@ -267,15 +267,15 @@ def check_finished(path: Path) -> None:
     """Raise `StorageRefusal` if a command that replaces the node in the data directory `path` was interrupted."""
     if exists(path / REJOIN) and (read_object(path / REJOIN) or {}).get(KEEPS_DATA):
         raise StorageRefusal(
-            f"a join with --keep-data was started in {path} but did not finish",
+            "a join with this host's data was started but did not finish",
             subject=str(path),
-            remedy="start the node, or run the same `raftcluster join` or `raftcluster certs import` again",
+            remedy=f"start the node in {path}, or repeat the command that joined",
         )
     commands = {LEAVE: "destroy --this-host --keep-data", RESTORE: "restore", RECOVER: "recover", REJOIN: "rejoin"}
     for file, verb in commands.items():
         if exists(path / file):
             raise StorageRefusal(
-                f"`raftcluster {verb}` was started in {path} but did not finish",
+                f"an earlier {Path(file).stem} was started but did not finish",
                 subject=str(path),
                 remedy="run it again: " + shlex.join(["raftcluster", "-C", str(path), *verb.split()]),
             )

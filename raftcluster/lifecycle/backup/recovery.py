@@ -44,7 +44,6 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_owner, as_reader
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import clearing_advice, this_host_command
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.examination import Part, examine
@@ -369,9 +368,9 @@ def _facts(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
     if view.facts is None:
         raise rejected(
             "nothing-to-recover",
-            f"{directory.path} holds no cluster state: nothing was ever applied there",
+            "the data directory holds no cluster state: nothing was ever applied there",
             subject=str(directory.path),
-            remedy="use another survivor, or a backup: raftcluster restore",
+            remedy=f"recover another survivor than the node in {directory.path}; see docs/cluster/repair.md",
         )
     return view.facts
 
@@ -407,14 +406,14 @@ def _decide(
     check_finished(directory.path)
     # A destruction without enough signatures has deleted nothing, and may never finish.
     if view.destruction is not None and is_endorsed(view.chain_voters(), view.destruction.signatures):
-        remedy = f"start the node to let it finish, or {clearing_advice(this_host_command(directory.path))}"
+        remedy = "start the node to let it finish"
         raise rejected("destroyed", f"cluster {facts.name} is being destroyed", subject=facts.name, remedy=remedy)
     if me not in view.live():
         raise rejected(
             "removed",
             f"{name} was removed from cluster {facts.name}, and has no later state of it",
             subject=name,
-            remedy="recover a member, or restore a backup",
+            remedy="recover a host that is still a member; see docs/cluster/repair.md",
         )
     # A voter that is damaged, or was excluded after a rollback, cannot start, and has no other voter to rejoin.
     is_self_sufficient = _needed_voters(view, state) == {me} and is_endorsed(view.chain_voters(), [me])
@@ -596,7 +595,7 @@ def _check_no_unnoticed_recovery(node: dict[str, Any], recovered: Sequence[Membe
                 "quorum-alive",
                 f"{member.name} was already recovered, and runs the new cluster",
                 subject=member.name,
-                remedy="start this node and follow raftcluster status; recover --force creates a second cluster",
+                remedy="start this node and follow `raftcluster status`; recover --force creates a second cluster",
             )
 
 

@@ -161,9 +161,9 @@ def restore(
     _check(summary, product, everything, features)
     if unknown := sorted(summary.files.keys() - kinds.keys()):
         raise BackupForeign(
-            f"{summary.path} has {unknown[0]}, which no extension of this program keeps",
+            f"the backup has {unknown[0]}, which no extension of this program keeps",
             subject=summary.path,
-            remedy=f"restore it with the program that ran there; {NAME_THE_APP}",
+            remedy=f"restore {summary.path} with the program that ran there; {NAME_THE_APP}",
         )
     node_id = str(uuid.uuid4())
     cluster_id = str(uuid.uuid4())
@@ -178,7 +178,9 @@ def restore(
         with StoppedNode(directory, everything, ()) as state:
             former = state.view()
             if former.facts is None:
-                raise BackupDamaged(f"{file} holds no cluster", subject=summary.path, remedy="use another backup")
+                raise BackupDamaged(
+                    "the backup holds no cluster", subject=summary.path, remedy=f"use another backup than {file}"
+                )
             for kind in summary.files:
                 if expired := kinds[kind].count_expired(state.rows, wall):
                     progress(
@@ -228,7 +230,7 @@ def _begin_directory(path: Path, backup: Path) -> DataDirectory:
         return DataDirectory.begin(path, lambda root: exists(root / RESTORE))
     except StorageRefusal as error:
         if os.path.exists(path / "VERSION") or path_within(backup, path) is not None:
-            error.remedy = f"{_how_to_make_room(Path(os.path.abspath(path)), backup)}; or choose another directory"
+            error.remedy = _how_to_make_room(Path(os.path.abspath(path)), backup)
         raise
 
 
@@ -288,9 +290,9 @@ def _check(summary: Summary, product: str, machines: MachineSet, features: Seque
     """
     if product_name(summary.product) != product_name(product):
         raise BackupForeign(
-            f"{summary.path} is from product {summary.product!r}, but this is {product!r}",
+            f"the backup is from product {summary.product!r}, but this is {product!r}",
             subject=summary.path,
-            remedy=f"any version of {product_name(summary.product)!r} can restore it; {NAME_THE_APP}",
+            remedy=f"any version of {product_name(summary.product)!r} can restore {summary.path}; {NAME_THE_APP}",
         )
     machines.resume_from(summary.schema)
     schema = machines.schemas(summary.features)
@@ -301,15 +303,15 @@ def _check(summary: Summary, product: str, machines: MachineSet, features: Seque
             if summary.schema.get(name) != schema.get(name)
         ]
         raise BackupForeign(
-            f"{summary.path} cannot be restored because the schemas differ: {'; '.join(differing)}",
+            f"the backup cannot be restored because the schemas differ: {'; '.join(differing)}",
             subject=summary.path,
-            remedy=f"restore it with the program that ran there, in the same schema versions; {NAME_THE_APP}",
+            remedy=f"restore {summary.path} with the program and the schema versions that ran there; {NAME_THE_APP}",
         )
     if missing := machines.missing_features(summary.features, features):
         raise BackupForeign(
-            f"{summary.path} cannot be restored by this program: {missing}",
+            f"the backup cannot be restored by this program: {missing}",
             subject=summary.path,
-            remedy="restore it with the version that ran there, or a later one",
+            remedy=f"restore {summary.path} with the version that ran there, or a later one",
         )
 
 
@@ -369,4 +371,6 @@ def install(
             if name in kinds:  # Otherwise the backup has changed, which the checksum will reveal.
                 kinds[name].restore(directory.path, ((each.name, each.pieces) for each in files))
         if reader.sum.hex() != checksum:
-            raise BackupDamaged(f"{file} changed during the restore", subject=os.fspath(file), remedy="try again")
+            raise BackupDamaged(
+                "the backup changed during the restore", subject=os.fspath(file), remedy=f"restore {file} again"
+            )

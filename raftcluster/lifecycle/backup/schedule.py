@@ -158,7 +158,7 @@ class ScheduledBackups:
             tempfile.TemporaryFile(dir=wanted.folder).close()
         except OSError as error:
             raise StorageRefusal(
-                f"the node cannot write to {wanted.folder}: {error.strerror}",
+                f"the node cannot write to the folder: {error.strerror}",
                 subject=wanted.folder,
                 remedy=_folder_remedy(Path(wanted.folder), error),
             ) from error
@@ -336,9 +336,9 @@ def _check_not_private(folder: str) -> None:
         source = next((sources[each] for each in (path, *path.parents) if each in sources), "")
     if "/systemd-private-" in source:
         raise StorageRefusal(
-            f"{folder} is private to the service, and systemd deletes it when the service stops",
+            "the folder is private to the service, and systemd deletes it when the service stops",
             subject=folder,
-            remedy="choose a persistent folder: raftcluster backup schedule /var/backups/raftcluster",
+            remedy=f"in place of {folder}, choose a persistent folder, such as /var/backups/raftcluster",
         )
 
 

@@ -240,11 +240,11 @@ def _secret(file: str) -> bytes:
             file = "(its name looks like the secret itself)"
         remedy = _permission_remedy(file) if isinstance(error, PermissionError) else _NEW_SECRET
         raise Refusal(
-            f"the secret file {file} cannot be read: {error.strerror}", subject="secret-file", remedy=remedy
+            f"the secret file cannot be read: {error.strerror}", subject="secret-file", remedy=f"{file}: {remedy}"
         ) from None
     if len(secret) < SECRET_BYTES or len(set(secret)) < _MIN_DISTINCT_BYTES:
         problem = f"it needs {SECRET_BYTES} random bytes or characters"
-        raise Refusal(f"the secret in {file} is too weak: {problem}", subject="secret-file", remedy=_NEW_SECRET)
+        raise Refusal(f"the secret is too weak: {problem}", subject="secret-file", remedy=f"{file}: {_NEW_SECRET}")
     return secret
 
 
@@ -270,7 +270,7 @@ def _public_secret_error(roster: Roster) -> Refusal | None:
     if not (file := roster._public_file):  # noqa: SLF001
         return None
     return Refusal(
-        f"every user of this host has access to the secret {file}, and so can join the cluster",
+        "every user of this host has access to the secret, and so can join the cluster",
         subject="secret-file",
         remedy=f"give the file to the node's user or group, and run chmod o= {shlex.quote(file)}; "
         "mount a container's secret with the mode 0440",

@@ -119,8 +119,10 @@ class Writer:
         uses = find_uses(configuration, self._folder)
         for use in uses:
             if use.runs_commands:
-                fault = f"Postfix's {use.setting} names {self._folder}, so a shared file could run commands"
-                raise Refusal(fault, subject=use.setting, remedy="keep that table in another folder")
+                fault = f"Postfix's {use.setting} names the shared folder, so a shared file could run commands"
+                raise Refusal(
+                    fault, subject=use.setting, remedy=f"keep that table in another folder than {self._folder}"
+                )
         index_type = configuration.value("default_database_type")
         if index_type != self._index_type:
             self._index_type = index_type

@@ -47,7 +47,7 @@ def make_report(sources: Mapping[str, Source], since: float, closing: threading.
                 child.kill()
     except (OSError, EOFError) as error:
         raise Unavailable(
-            f"the report process failed: {error}", subject="report", remedy="try raftcluster greylist report"
+            f"the report process failed: {error}", subject="report", remedy="try `raftcluster greylist report`"
         ) from error
     finally:
         for source in sources.values():

@@ -54,10 +54,7 @@ def record_address(
             propose(["address", node_id, *address])  # This node's tables may be behind.
         except Rejected as error:
             if error.code == "address-taken":
-                error.remedy = (
-                    f"if {holder.name} has moved too, start it with its new address, or first move it to an unused "
-                    f"port with raftcluster members move; if it is gone for good, remove it"
-                )
+                error.remedy = f"first give {holder.name} another address with `raftcluster members move`"
             raise
         return
 

@@ -38,7 +38,7 @@ from typing import Final, Literal
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import InProgress, Rejected
-from raftcluster.internal.error_classes import try_again
+from raftcluster.internal.error_classes import OTHER_CASES, try_again
 from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.state.records import Member, rejected
@@ -94,7 +94,7 @@ class Quorum:
                 f"only {len(self.voters & self.up)} of {count} voters are up, and {needed} are "
                 f"needed for a quorum; down: {self._down(self.voters, names)}",
                 subject=name,
-                remedy="start them; if they are gone for good: raftcluster recover",
+                remedy=f"start them; {OTHER_CASES}",
             )
 
     def check_removal(self, node_id: str, names: Mapping[str, str]) -> None:
@@ -135,7 +135,7 @@ class Quorum:
                 "endorsement-needed",
                 f"{name} is down, and there are too few other voters to endorse the next certificates without it",
                 subject=name,
-                remedy="start it once more; if it is gone for good: raftcluster recover",
+                remedy=f"start it once more; {OTHER_CASES}",
             )
         if node_id in named and len(others & self.up) < needed <= len(others):
             raise try_again(
@@ -167,16 +167,14 @@ def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
     `change` describes the operation that needs both voters, for the error message.
     """
     for member in view.away(quorum.voters):
-        (partner,) = (view.members[node_id].name for node_id in quorum.voters)
+        remedy = f"start {member.name}, and try again when it votes; {OTHER_CASES}"
         if is_removable_partner(view, quorum, member.node_id):
-            way_out = f"run raftcluster members remove {member.name}"
-        else:
-            way_out = f"stop the node of {partner}, and run raftcluster recover there"
+            remedy = f"start {member.name} and try again, or retire it with `raftcluster members remove {member.name}`"
         raise try_again(
             "endorsement-needed",
             f"{member.name} has given up its vote for a stop, and {change} needs both hosts",
             subject=member.name,
-            remedy=f"if {member.name} has intact data, start it, and try again when it votes; otherwise, {way_out}",
+            remedy=remedy,
         )
 
 

@@ -75,7 +75,7 @@ def _check_enough_are_up(view: ClusterView, quorum: Quorum, down: list[Member]) 
             "endorsement-needed",
             f"without {_names(down)}, too few voters are up to endorse the certificates for a new host",
             subject=_names(down),
-            remedy=f"start {_names(down)}; if that is gone for good: raftcluster recover",
+            remedy=f"start {_names(down)}; for other cases, see raftcluster status on a member",
         )
 
 

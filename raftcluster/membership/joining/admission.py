@@ -291,7 +291,7 @@ class Admission:
             # The name belongs to another node id, so this host may be that member without its data.
             namesake = self._host.query("cluster", ClusterView.read).named(asked["name"])
             if namesake is not None and namesake.node_id != asked["node"]:
-                error.remedy = "; ".join(filter(None, [emptied_remedy(namesake.name), error.remedy]))
+                error.remedy = emptied_remedy(namesake.name)
             raise
         if own_address is not None:
             self._members().move(self._host.id, *own_address, reason=MOVE_REASON, author=asked["name"])
@@ -490,7 +490,7 @@ class Admission:
                     "catching-up",
                     f"{returning.name} needs a new certificate, which has to wait until {member.name} has caught up",
                     subject=member.name,
-                    remedy=f"it retries automatically; to let it go first, stop {member.name}",
+                    remedy=f"it retries automatically, and goes first if you stop {member.name}",
                 )
 
     def _check_endorsers(self, view: ClusterView, returning: Member) -> None:
@@ -615,7 +615,10 @@ def _proven_member(view: ClusterView, node_id: str, proven: Collection[bytes]) -
     _check_not_removed(member)
     if not any(pin in member.pins for pin in proven):
         raise rejected(
-            "pin", f"that key is not registered for {member.name}", subject=member.name, remedy="raftcluster rejoin"
+            "pin",
+            f"that key is not registered for {member.name}",
+            subject=member.name,
+            remedy="run `raftcluster rejoin`",
         )
     return member
 
@@ -626,7 +629,7 @@ def _check_not_removed(member: Member) -> None:
             Removed.code,
             f"{member.name} was removed from the cluster",
             subject=member.name,
-            remedy="to come back it needs an invitation, and raftcluster rejoin --invited",
+            remedy="to come back it needs an invitation, and `raftcluster rejoin --invited`",
         )
 
 

@@ -44,6 +44,7 @@ from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
+from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining.join_protocol import (
     CHAIN_UNKNOWN,
@@ -70,6 +71,7 @@ from raftcluster.membership.reporting.confirmation import confirm_join
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.state.records import SCHEMA, rejected
 from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
@@ -386,7 +388,7 @@ def _check_root(
             f"the host at {where} does not belong to the token's cluster: "
             f"the token names root {token.root_hash.hex()}, the host shows {root_hash.hex()}",
             subject=where,
-            remedy="check the address; if the token is years old, ask for a new one",
+            remedy="check the address, and that the token is a recent one",
         ) from error
     newest = manifest_chain.verify(links)
     # The chain's last root may be pending, in which case the host still presents the previous one.
@@ -432,8 +434,8 @@ def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:
     try:
         return DataDirectory.begin(path, lambda root: exists(root / "join.json"))
     except StorageRefusal as error:
-        if os.path.exists(Path(path, "node.json")) and not knows_removal(Path(path)):
-            error.remedy += "; a cluster of one can join with its data: stop its node, and add --keep-data"
+        if os.path.exists(Path(path, "node.json")) and not (knows_removal(Path(path)) or is_marked(path)):
+            error.remedy = f"stop the node in {path} and add --keep-data, or delete it with {reuse_command(path)}"
         raise
 
 
@@ -602,11 +604,13 @@ def read_bundle(folder: str | os.PathLike[str]) -> Bundle:
         with open_file(file) as opened:
             return Bundle.read(unpack(read_limited(opened, limits.CARRIED_BYTES, "export it again", str(file))))
     except OSError as error:
-        remedy = "specify the folder written by `raftcluster certs export`"
-        raise StorageRefusal(f"{file}: {error.strerror}", subject=str(file), remedy=remedy) from error
+        remedy = f"in place of {folder}, specify the folder that `certs export` has written"
+        raise StorageRefusal(
+            f"the bundle cannot be read: {error.strerror}", subject=str(file), remedy=remedy
+        ) from error
     except FrameError as error:
-        text = f"{file} is not a bundle: {error}"
-        raise StorageRefusal(text, subject=str(file), remedy="export it again") from error
+        text = f"the file is not a bundle: {error}"
+        raise StorageRefusal(text, subject=str(file), remedy=f"export {file} again") from error
 
 
 def imported_earlier(path: Path, bundle: Bundle) -> Joined | None:
@@ -625,14 +629,19 @@ def store_bundle(path: str | os.PathLike[str], bundle: Bundle, folder: str | os.
         attempt = read_object(directory.path / "join.json")
         if node is None or attempt is None:
             raise StorageRefusal(
-                f"no request was made in {path}", subject=str(path), remedy="raftcluster certs request FILE"
+                "no request was made in this directory",
+                subject=str(path),
+                remedy=f"first make one in {path} with `raftcluster certs request FILE`",
             )
         node_id = attempt.get("node_id")
         if not isinstance(node_id, str):
             raise damaged(directory.path / "join.json", "it has no node id")
         if all(member.node_id != node_id for member in bundle.members):
             raise rejected(
-                "wrong-bundle", f"{file} is for another host", subject=str(file), remedy="use the bundle for this host"
+                "wrong-bundle",
+                "the bundle is for another host",
+                subject=str(file),
+                remedy=f"use the bundle for this host in place of {file}",
             )
         keystore = Keystore(directory, bundle.facts.cluster_id, node_id)
         joined = store_member(bundle, directory, keystore, node_id, node, _trust_whole_chain)
@@ -651,4 +660,6 @@ def _trust_whole_chain(links: Sequence[ManifestLink]) -> list[ManifestLink]:
 
 
 def _invalid_request_file() -> Exception:
-    return rejected("malformed", "not a valid request file", remedy="create one with: raftcluster certs request FILE")
+    return rejected(
+        "malformed", "not a valid request file", remedy="create one on the new host: raftcluster certs request FILE"
+    )

@@ -29,7 +29,6 @@ from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OtherCluster, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
-from raftcluster.internal.system.launcher import CLEARING_ADVICE
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import check_address, expect
 from raftcluster.membership.temporary import classified
@@ -277,8 +276,7 @@ def request_chain(
             raise OtherCluster(
                 f"{sockets.text(address)} answers as cluster {theirs!r:.80}, but this node belongs to {cluster_id}",
                 subject=sockets.text(address),
-                remedy="give each cluster on a host its own port, or tell the members the right address; "
-                f"if this node's cluster was destroyed, {CLEARING_ADVICE}",
+                remedy="check the address and its port; see docs/cluster/repair.md",
             )
         answer = public_query(stream, {"chain": since})
         if isinstance(answer, dict) and "refused" in answer:

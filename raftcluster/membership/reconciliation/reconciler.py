@@ -20,7 +20,7 @@ from raftcluster.codec import Value, unpack
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Removed, TryAgain, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.internal.error_classes import REFUSALS
+from raftcluster.internal.error_classes import OTHER_CASES, REFUSALS
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.reporting.loggers import get_queued_logger
@@ -38,8 +38,6 @@ from raftcluster.membership.reconciliation.decisions import (
     peers,
     renewal_reason,
 )
-from raftcluster.membership.reporting.advice import MemberStanding
-from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.audit_trail import ITSELF, attributed
 from raftcluster.membership.state.features import check_understood
 from raftcluster.membership.state.records import Member
@@ -689,12 +687,11 @@ def check_not_removed(directory: DataDirectory, node: dict[str, Any]) -> None:
 
 
 def removed_error(directory: DataDirectory, node: dict[str, Any]) -> Removed:
-    """Return the error for a removed node, with the commands that delete it and that make it a member again."""
+    """Return the error for a removed node, with the command that keeps its data. The status has the other ways."""
     return Removed(
         f"{node['name']} was removed from cluster {node['cluster']}",
         subject=str(node["name"]),
-        remedy=f"{clearing_advice(this_host_command(directory.path))}; "
-        f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
+        remedy=f"{clearing_advice(this_host_command(directory.path))}; {OTHER_CASES}",
     )
 
 

@@ -235,7 +235,7 @@ def look_at(host: str) -> HostCommand:
 def restore_backup(host: str, *conditions: Condition) -> Alternative:
     """Return the last resort for a cluster in which no member has the data: restoring a backup."""
     restore = HostCommand(
-        host, "restore", "move the data directory away, and restore a backup with raftcluster restore"
+        host, "restore", "move the data directory away, and restore a backup with `raftcluster restore`"
     )
     return Alternative([restore], conditions, Loss([], "all changes since the backup"))
 

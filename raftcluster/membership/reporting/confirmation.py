@@ -42,7 +42,7 @@ class _Answer(NamedTuple):
 def invitation_remedy(name: str) -> str:
     """Return the advice for a host that still has its data, but is no longer a member."""
     return (
-        f"on a running member: raftcluster invite {name}; then here: raftcluster rejoin --invited; "
+        f"on a running member: raftcluster invite {name}; then here: `raftcluster rejoin --invited`; "
         "a host that should not vote needs invite --observer"
     )
 
@@ -80,7 +80,7 @@ def confirm_join(directory: DataDirectory, address: Address | None, warn: Callab
         text = f"{name} had joined, but the host at {where} now belongs to another cluster"
         remedy = (
             f"to join that cluster, run there: raftcluster invite {name}; "
-            f"then here: raftcluster rejoin {where} --invited"
+            f"then here: `raftcluster rejoin {where} --invited`"
         )
         if not has_run(directory):
             raise rejected("fingerprint", text, subject=where, remedy=remedy)

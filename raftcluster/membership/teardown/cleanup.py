@@ -85,7 +85,9 @@ def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
     marker = find_marker(path)
     if marker is None:
         raise StorageRefusal(
-            f"{path} is not marked as destroyed", subject=str(path), remedy="specify the directory of a destroyed node"
+            "the directory is not marked as destroyed",
+            subject=str(path),
+            remedy=f"specify the directory of a destroyed node in place of {path}",
         )
     return marker
 

@@ -223,7 +223,7 @@ class Keystore:
         except FileNotFoundError:
             return []
         except (OSError, FrameError, TypeError) as error:
-            raise StorageFailed(f"{file} cannot be used: {error}", subject=str(file), remedy="join again") from error
+            raise _unusable(file, error) from error
 
     def readable_chain(self) -> list[ManifestLink]:
         """Return the stored chain, or an empty one if it is damaged."""
@@ -282,9 +282,7 @@ class Keystore:
                 peers[node_id] = Peer(node_id, address, pins, row.get("name", ""))
             return StoredTrust(kept["revision"], kept["presented"], tuple(kept["trusted"]), peers)
         except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-            raise StorageFailed(
-                f"{file} cannot be used: {error}", subject=str(file), remedy="restore it, or join again"
-            ) from error
+            raise _unusable(file, error) from error
 
     def readable_trust(self) -> StoredTrust | None:
         """Like `trust`, but return None if the file is missing or damaged."""
@@ -324,7 +322,7 @@ class Keystore:
         try:
             return read_file(file)
         except OSError as error:
-            raise StorageFailed(f"{file}: {error.strerror}", subject=str(file), remedy="join again") from error
+            raise _unusable(file, error) from error
 
 
 def _has_key_of(file: Path, roots: Sequence[bytes]) -> bool:
@@ -356,3 +354,10 @@ def _is_key_of(key: bytes, certificate: bytes) -> bool:
         return key_matches(key, certificate)
     except Rejected:  # A key of another type cannot be a root's key.
         return False
+
+
+def _unusable(file: Path, error: Exception) -> StorageFailed:
+    reason = error.strerror if isinstance(error, OSError) else error
+    return StorageFailed(
+        f"{file.name} cannot be used: {reason}", subject=str(file), remedy=f"restore an intact copy of {file}"
+    )

@@ -21,7 +21,7 @@ class ClusterAlarm(NamedTuple):
     text: str
     """A description of the problem."""
     remedy: str = ""
-    """What to do about the problem. Empty if `text` already includes the remedy."""
+    """What to do about the problem. Empty if `text` or another alarm already includes the remedy."""
 
     @property
     def key(self) -> Key:

@@ -41,7 +41,7 @@ def first_step(
         conditions = [Condition("joined", name) for name in sorted(joining)]
     alternatives = [Alternative(commands, conditions)]
     if alarm.code == "quarantine-copies":
-        discard = HostCommand(host, "repair", "run raftcluster quarantine discard with the id of each such message")
+        discard = HostCommand(host, "repair", "run `raftcluster quarantine discard` with the id of each such message")
         loss = Loss([], "those messages, even if a host that has them returns after all")
         alternatives.append(Alternative([discard], [*conditions, Condition("no-copy", host)], loss))
     return Step(alarm.code, alarm.text, host, alternatives)

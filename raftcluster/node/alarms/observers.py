@@ -48,7 +48,7 @@ def _down(names: Collection[str]) -> ClusterAlarm:
     text = f"{who} down or unreachable: {some_names(sorted(names))}; the quorum does not depend on observers"
     remedy = (
         "start their nodes, or check the network path to them; "
-        "if one is gone for good, and the voters have a quorum: raftcluster members remove NAME"
+        "if one is gone for good, and the voters have a quorum: `raftcluster members remove NAME`"
     )
     return ClusterAlarm("observers-down", "", text, remedy)
 

@@ -75,9 +75,9 @@ class WebCertificate:
                 self._loaded = contents, roots
         except OSError as error:
             raise Refusal(
-                f"{self._files[0]} and its key cannot be used: {tls.reason(error) or error}",
+                f"the web server's certificate and its key cannot be used: {tls.reason(error) or error}",
                 subject=str(self._files[0]),
-                remedy=_REMEDY,
+                remedy=f"{self._files[0]}: {_REMEDY}",
             ) from error
 
 
@@ -86,4 +86,4 @@ def _read(file: Path) -> bytes:
         try:
             return read_limited(opened, WEB_PEM_BYTES, _REMEDY)
         except Rejected as error:
-            raise Refusal(error.message, subject=str(file), remedy=_REMEDY) from error
+            raise Refusal(error.message, subject=str(file), remedy=error.remedy) from error

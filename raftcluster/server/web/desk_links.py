@@ -113,7 +113,7 @@ def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -
     found = next((each for each in _valid(node) if each.id == link), None)
     if found is None:
         # Do not echo the argument, because it may be the secret link itself.
-        raise Rejected("no valid link has this id", subject="link", remedy="raftcluster web links lists the ids")
+        raise Rejected("no valid link has this id", subject="link", remedy="`raftcluster web links` lists the ids")
     audit_reason = f"the help desk's link for {found.name} is withdrawn" + (f": {reason}" if reason else "")
     node.config.delete(PREFIX + found.id, author=author, reason=audit_reason, deadline=LINK_CHANGE_SECONDS)
     return _public(found)

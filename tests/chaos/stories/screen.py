@@ -23,6 +23,7 @@ def check_screen(host: Host) -> None:
 
 def missing_on_screen(step: NextStep, screen: str) -> str:
     """Return the first part of the step that the screen does not show in its place, or "" if it shows all."""
+    screen = re.sub(r"`raftcluster -C \S+ ", "`raftcluster ", screen)  # The screen repeats the user's option.
     head, *blocks = re.split(r"^\d+\. ", screen.partition("\n\n")[0], flags=re.MULTILINE)
     if step["cause"] not in head:
         return step["cause"]

@@ -194,7 +194,7 @@ def test_malformed_keepalived_conf_is_rejected(tmp_path: Path, text: str, what: 
 
 
 def test_oversized_config_file_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(Refusal, match="conf has more than 4194304 bytes"):
+    with pytest.raises(Refusal, match=r"more than 4194304 bytes.*\.conf"):
         found(
             Keepalived(),
             tmp_path,
@@ -210,7 +210,7 @@ def test_oversized_keepalived_includes_are_rejected_even_if_only_comments(tmp_pa
 
 def test_config_path_that_is_a_fifo_is_rejected(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(Refusal, match="/pipe cannot be read: not a regular file"):
+    with pytest.raises(Refusal, match="pipe cannot be read: not a regular file"):
         Site(tmp_path).read("/pipe")
 
 

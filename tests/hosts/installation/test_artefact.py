@@ -60,8 +60,8 @@ def test_modified_artefact_fails_checksum_verification(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "size", "text"),
     [
-        ("SHA256SUMS", artefact.ARTEFACT_SUMS_BYTES + 1, "SHA256SUMS has more than 1048576 bytes"),
-        (f"wheels/{OURS}", artefact.ARTEFACT_BYTES, "wheels has more than 268435456 bytes"),
+        ("SHA256SUMS", artefact.ARTEFACT_SUMS_BYTES + 1, "more than 1048576 bytes.*SHA256SUMS"),
+        (f"wheels/{OURS}", artefact.ARTEFACT_BYTES, "more than 268435456 bytes.*/wheels"),
     ],
 )
 def test_oversized_files_and_fifos_are_rejected(tmp_path: Path, name: str, size: int, text: str) -> None:

@@ -101,7 +101,7 @@ def test_existing_package_installation_is_never_replaced() -> None:
     member = replace(packaged, node=True, running="/usr/lib/raftcluster/releases/a/venv/bin/python")
     assert steps(member) == [InstallStep.VERIFY]
     assert steps(replace(member, version=ARTEFACT.version), upgrade=True) == [InstallStep.VERIFY]
-    with pytest.raises(Refusal, match="from the Debian package"):
+    with pytest.raises(Refusal, match="upgrade the Debian package"):
         steps(member, upgrade=True)
 
 

@@ -88,7 +88,7 @@ def test_revoked_login_link_is_rejected_on_every_host(pair: WebPair, caplog: pyt
     assert command(second, "withdraw", ids["Ann"], "--reason", "she has left").exit_code == 0
     assert pair.answers(ann) == [401, 401]
     assert pair.answers(bob) == [200, 200]
-    assert "web links lists the ids" in command(second, "withdraw", ids["Ann"]).stderr
+    assert "web links` lists the ids" in command(second, "withdraw", ids["Ann"]).stderr
 
     node = pair.services[0].node
     withdrawn, issued = [each for each in node.audit() if each.subject.endswith(ids["Ann"])]

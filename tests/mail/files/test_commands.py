@@ -233,7 +233,7 @@ def test_rollback_also_reverts_host_specific_files(site: SharingNodes) -> None:
     assert site.out("config", "get", "mail/limit", "--node", "mx1") == "5\n"
 
     assert "there is no file s.table" in site.run("files", "rollback", first, "s.table").stderr
-    assert "use `files rollback`" in site.run("config", "rollback", first, "--prefix", "r.table").stderr
+    assert " files rollback`" in site.run("config", "rollback", first, "--prefix", "r.table").stderr
     assert "there is no file r.table of mx1" in site.run("files", "remove", "r.table", "--node", "mx1").stderr
 
 

@@ -166,7 +166,7 @@ def test_release_without_a_quorum_is_recorded_after_recovery(hosts: Hosts, monke
     hosts.fail("mx2")
     hosts.node("mx1").quarantine.release_alone(ident, 1)
     eventually(lambda: not hosts.node("mx1")._mesh.links(), what="the link has ended")
-    assert "raftcluster recover" in run(path, "members", "remove", "mx2").stderr
+    assert "for other cases, see" in run(path, "members", "remove", "mx2").stderr
     hosts.fail("mx1")
     recovered = run(path, "recover", "--confirm", "mail")
     assert recovered.returncode == 0, recovered.stderr

@@ -62,7 +62,7 @@ class Correspondents(CorrespondentsInterface):
     async def add(self, mails: Outgoing) -> int:
         settings = (await steps.call(self._settings.read, "local")).settings
         if not settings.correspondents:
-            remedy = "raftcluster greylist settings correspondents=on"
+            remedy = "run `raftcluster greylist settings correspondents=on`"
             raise Rejected("correspondents are turned off", subject="correspondents", remedy=remedy)
         try:
             rows = self._rows(mails, settings.privacy)

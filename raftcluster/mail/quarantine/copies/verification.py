@@ -99,8 +99,7 @@ def _error(mail: Mapping[str, Any]) -> RaftclusterError | None:
         return Damaged(
             f"held messages of which no host has an intact copy: {mail['lost']}",
             subject="quarantine",
-            remedy="start the host that received them with --quarantine, or put saved files back into a host's "
-            "quarantine folder, or else discard them",
+            remedy="start the host that received them with --quarantine; for other cases, see docs/mail/quarantine.md",
         )
     if mail["damaged"]:
         names = ", ".join(sorted(mail["damaged"]))
