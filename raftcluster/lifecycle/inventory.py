@@ -27,6 +27,8 @@ from raftcluster.objects.row_format import HEAD, ROWS, VALUE_IN_ROW
 COMPARED_ROWS: Final = 10_000
 """Maximum number of rows that are read of one object. A larger object counts as different."""
 _DIGEST_BYTES: Final = 16
+_CONFIG: Final = "config"
+_OBJECTS: Final = "objects"
 
 
 def read_inventory(
@@ -50,7 +52,7 @@ def _items(
 ) -> Iterator[tuple[str, str, Value]]:
     for key, row in config.read_values(tables_of(config.NAME), ""):
         _, kind, content, *_ = unpack(row)
-        yield "config", key, [kind, content]
+        yield _CONFIG, key, [kind, content]
     for each in extensions:
         if isinstance(each, Merging):
             yield from each.items_left_behind(tables_of, time)
@@ -60,7 +62,7 @@ def _items(
             rows = list(islice(_row_digests(machine, tables_of(machine.name), time), COMPARED_ROWS + 1))
             if rows:
                 is_complete = len(rows) <= COMPARED_ROWS
-                yield "objects", machine.name, b"".join(rows) if is_complete else secrets.token_bytes(_DIGEST_BYTES)
+                yield _OBJECTS, machine.name, b"".join(rows) if is_complete else secrets.token_bytes(_DIGEST_BYTES)
 
 
 def _row_digests(machine: StateMachine, tables: ReadTables, time: int) -> Iterator[bytes]:

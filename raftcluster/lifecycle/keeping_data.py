@@ -17,7 +17,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
@@ -293,7 +293,8 @@ def _save(
             program.progress(f"warning: {error.message}")
         tables_of, now = state.applier.tables, state.applier.stamp
         local = LocalStore(directory.local)
-        with closing(internals(local)):
+        with ExitStack() as opened:
+            opened.callback(internals(local).close)
             merged: list[Merging] = [
                 each
                 for each in chosen

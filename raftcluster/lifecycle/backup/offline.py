@@ -180,7 +180,7 @@ class StoppedNode(Closing):
             each.keep_share(
                 self._directory.path, lambda machine: overlay.view(machine.name, machine.tables), view, node_id
             )
-        for queue in self._queues if are_queues_elsewhere(view, node_id) else ():
+        for queue in self._queues if are_queues_elsewhere(self._directory.path, view, node_id) else ():
             erase_items(queue, overlay.view(queue.name, queue.tables), self.applier.stamp)
         overlay.commit()
 

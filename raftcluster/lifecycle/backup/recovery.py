@@ -346,7 +346,7 @@ def continue_alone(
         if decision is None:
             decision = _new_decision(directory, node, state, [marker.author, marker.reason]) | {LEFT: marker.event_id}
             view = state.view()
-            if view.is_dismantled or is_removed(view, node["node_id"]):
+            if view.is_dismantled or is_removed(directory.path, view, node["node_id"]):
                 decision[SUCCEEDS] = node["cluster_id"]
             _store_decision(directory, node, decision)
         _execute(directory, node, state, decision, extensions, system_log)

@@ -14,18 +14,22 @@ from pathlib import Path
 from raftcluster.machine import StateMachine, Tables
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
+from raftcluster.storage.directory import knows_removal
 
 
-def is_removed(view: ClusterView, node_id: str) -> bool:
-    """Return True if a node's own last `view` shows that its cluster goes on without it."""
-    is_out = view.removing == node_id or (node_id in view.members and node_id not in view.live())
+def is_removed(directory: Path, view: ClusterView, node_id: str) -> bool:
+    """Return True if a stopped node was up until its removal, and its cluster goes on. `view` is its last one."""
+    if view.removing == node_id:  # The node may have lost its links before the last entry of the removal.
+        is_out = knows_removal(directory)
+    else:
+        is_out = node_id in view.members and node_id not in view.live()
     return is_out and view.destruction is None
 
 
-def are_queues_elsewhere(view: ClusterView, node_id: str) -> bool:
+def are_queues_elsewhere(directory: Path, view: ClusterView, node_id: str) -> bool:
     """Return True if a node's own last `view` proves that another host keeps the items of the queues."""
     if view.destruction is None:
-        return is_removed(view, node_id)
+        return is_removed(directory, view, node_id)
     # The end of this node's log may be uncommitted. But a member reports only after its claim was committed.
     return view.queue_keeper != node_id and view.queue_keeper in view.destruction.recorded
 
