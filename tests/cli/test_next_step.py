@@ -193,8 +193,7 @@ def test_status_suggests_recovery_when_a_peer_reverts_to_old_data(hosts: Hosts) 
     assert failure.remedy.startswith(advice)
     assert f"raftcluster -C {hosts.folder / 'mx2'} recover" in hosts["mx2"].status()["alarms"]["rolled-back"]
     assert "mx2# raftcluster recover" in run(hosts.folder / "mx1", "status").stdout
-    for command in (["rejoin"], ["recover", "--confirm", "test"]):
-        assert advice in run(hosts.folder / "mx1", *command).stderr
+    assert advice in run(hosts.folder / "mx1", "recover", "--confirm", "test").stderr
 
     hosts.run_step(hosts.wait_for_step("mx2", RECOVER))
     hosts.wait_for_ok()
@@ -234,8 +233,11 @@ def test_stopped_host_can_rejoin_a_recovered_cluster(hosts: Hosts) -> None:
     refused = run(hosts.folder / "mx2", "certs", "rotate")
     assert refused.returncode == 5
     assert "mx1 has given up its vote" in refused.stderr
+    assert step["if_gone"]["command"].endswith("members remove mx1")
 
-    hosts.run_step(step["if_gone"])
+    hosts.stop("mx2")
+    assert run(hosts.folder / "mx2", "recover", "--confirm", "test").returncode == 0
+    hosts.start("mx2")
     hosts.start("mx1")
     hosts.run_step(hosts.wait_for_step("mx1", "mx2 was recovered"))
     hosts.wait_for_ok()

@@ -16,11 +16,13 @@ import raftcluster
 from raftcluster import Node
 from raftcluster.errors import BackupDamaged, OutcomeUnknown, Removed, TryAgain, Unavailable
 from raftcluster.internal import failpoints
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.storage.directory import knows_removal
+from raftcluster.storage.directory import DataDirectory, knows_removal
 from tests.lifecycle.crash_points import EMPTIED
 from tests.support.clusters import SECONDS, Cluster, destroy_without, join_with_retries
 from tests.support.commands import run
+from tests.support.features import older_version
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
@@ -68,6 +70,24 @@ def test_stopped_partner_is_removed_and_learns_of_it(stopped_partner, tmp_path):
         assert successor.config.get("shop/color") == "green"
 
 
+@pytest.mark.nightly
+def test_stopped_partner_can_rejoin(stopped_partner):
+    raftcluster.rejoin(stopped_partner.path(1))
+    assert stopped_partner.start(1).config.get("shop/color") == "green"
+    eventually(lambda: len(stopped_partner[0].status()["voters"]) == 2)
+
+
+@pytest.mark.nightly
+def test_stopped_partner_is_not_removed_during_an_upgrade(tmp_path):
+    with older_version(CONSISTENT_RESULTS), Cluster(tmp_path, 2) as cluster:
+        assert cluster[1].give_up_vote()
+        cluster.stop(1)
+        with pytest.raises(TryAgain, match="needs both hosts") as refused:
+            cluster[0].members.remove("mx1")
+        assert "members remove" not in refused.value.remedy
+
+
+@pytest.mark.nightly
 def test_partner_that_still_has_its_vote_is_not_removed(tmp_path):
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(1)
@@ -75,7 +95,7 @@ def test_partner_that_still_has_its_vote_is_not_removed(tmp_path):
             cluster[0].members.remove("mx1")
 
 
-@pytest.mark.parametrize("keep_data", [False, True])
+@pytest.mark.parametrize("keep_data", [pytest.param(False, marks=pytest.mark.nightly), True])
 def test_cluster_ends_beside_a_stopped_partner_which_accepts_the_tombstone(stopped_partner, keep_data, monkeypatch):
     monkeypatch.setattr("raftcluster.membership.teardown.destruction.FAREWELL_TIMEOUT", 0.1)
     node = stopped_partner[0]
@@ -95,7 +115,12 @@ def test_cluster_ends_beside_a_stopped_partner_which_accepts_the_tombstone(stopp
 
 @pytest.mark.parametrize(
     ("size", "leaver", "does_rest_work"),
-    [(3, "leader", True), (2, "follower", False), (2, "away", True), (2, "only voter", False)],
+    [
+        pytest.param(3, "leader", True, marks=pytest.mark.nightly),
+        pytest.param(2, "follower", False, marks=pytest.mark.nightly),
+        (2, "away", True),
+        (2, "only voter", False),
+    ],
 )
 def test_two_halves_never_accept_changes_as_the_same_cluster(tmp_path, size, leaver, does_rest_work):
     with Cluster(tmp_path, size) as cluster:
@@ -170,7 +195,7 @@ def test_joiner_without_state_returns_to_its_own_data(joiners, tmp_path, is_runn
 
 
 @pytest.mark.usefixtures("no_merging")
-@pytest.mark.parametrize("failpoint", [EMPTIED, "recover.tables.after"])
+@pytest.mark.parametrize("failpoint", [EMPTIED, pytest.param("recover.tables.after", marks=pytest.mark.nightly)])
 def test_return_to_the_backup_is_finished_after_a_crash(joiners, tmp_path, failpoint):
     template, message_id, _ = joiners
     path = shutil.copytree(template, tmp_path / "data")
@@ -203,6 +228,7 @@ def test_joiner_without_any_data_becomes_an_empty_cluster(joiners, tmp_path, has
     if has_run:
         Node.open(path, ready_seconds=0).close()
     raftcluster.destroy_host(path, confirm="test", keep_data=True)
+    assert DataDirectory.look(path).read_node()["left"]["members"] == ["mx0"], "so that it ignores its roster"
     with Node.open(path) as node:
         node.config.set("shop/color", "red")
         assert [each.name for each in node.members.list()] == ["mx2"]

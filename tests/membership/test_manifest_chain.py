@@ -119,6 +119,20 @@ def test_manifest_not_signed_by_a_majority_is_rejected(
     assert refusal_code([*chain[:4], last]) == "chain-unendorsed"
 
 
+@pytest.mark.parametrize(
+    ("voters", "endorsers", "is_valid"),
+    [(["n1"], ["n1"], True), (["n1"], ["n2"], False), (["n1", "n2"], ["n1"], False), (["n9"], ["n1"], False)],
+)
+def test_one_of_two_voters_can_endorse_only_that_the_other_is_dropped(
+    chain: list[ManifestLink], voters: list[str], endorsers: list[str], is_valid: bool
+) -> None:
+    links = [*chain, make_link(6, voters, chain[-1], endorsers)]
+    if is_valid:
+        assert manifest_chain.verify(links, cluster_id=CLUSTER).generation == 6
+    else:
+        assert refusal_code(links) == "chain-unendorsed"
+
+
 def test_signatures_copied_from_another_manifest_are_rejected(chain: list[ManifestLink]) -> None:
     other = make_link(5, ["n1"], chain[3], ["n1", "n2"])
     assert refusal_code([*chain[:4], replace(other, endorsements=chain[4].endorsements)]) == "chain-unendorsed"

@@ -436,18 +436,22 @@ def _decide(
 def _new_decision(directory: DataDirectory, node: dict[str, Any], state: StoppedNode, why: list[str]) -> dict[str, Any]:
     view = state.view()
     keystore = Keystore(directory, node["cluster_id"], node["node_id"])
+    unseen: list[str] = []
     if view.facts is not None and view.facts.cluster_id == node["cluster_id"]:
         facts = view.facts
         others = [each for each in view.live().values() if each.node_id != node["node_id"]]
     else:  # A joiner leaves before its first state has arrived. Its tables are empty, or those of its backup.
         facts = _own_facts(node)
         others = []
+        if Part.TRUST not in state.examination.faults:
+            # The node is to ignore a roster that lists these members.
+            unseen = [peer.name for peer in keystore.trust().peers.values()]
     return {
         "cluster_id": str(uuid.uuid4()),
         "former": facts.values(),
         "generation": max([*keystore.on_disk(), state.last_generation]) + 1,
         "revision": max(view.revision, keystore.revision()) + 1,
-        "removed": sorted(each.name for each in others),
+        "removed": sorted([*unseen, *(each.name for each in others)]),
         "observers": sorted(each.name for each in others if each.role == "observer"),
         GIVEN_UP: {each.name: [each.host, each.port] for each in others},
         FORMER_KEYS: {each.name: [each.node_id, _current_and_past_pins(each, keystore)] for each in others},

@@ -151,12 +151,13 @@ class Quorum:
         return ", ".join(sorted(names.get(node_id, node_id) for node_id in nodes - self.up))
 
 
-def is_removable_partner(view: ClusterView, quorum: Quorum, node_id: str) -> bool:
+def is_removable_partner(view: ClusterView, voters: Collection[str], node_id: str) -> bool:
     """Return True if the member has given up its vote for a planned stop, and the only voter can remove it alone.
 
-    A generation that was minted before that stop cannot be aborted, and goes on waiting for the member.
+    `voters` are the Raft engine's voters. A generation that was minted before that stop cannot be aborted, and goes on
+    waiting for the member.
     """
-    is_away = any(member.node_id == node_id for member in view.away(quorum.voters))
+    is_away = any(member.node_id == node_id for member in view.away(voters))
     is_awaited = view.pending is not None and view.pending.phase != "collect"
     return is_away and not is_awaited and len(view.chain_voters()) == 2 and CONSISTENT_RESULTS in view.enabled
 
@@ -168,7 +169,7 @@ def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
     """
     for member in view.away(quorum.voters):
         remedy = f"start {member.name}, and try again when it votes; {OTHER_CASES}"
-        if is_removable_partner(view, quorum, member.node_id):
+        if is_removable_partner(view, quorum.voters, member.node_id):
             remedy = f"start {member.name} and try again, or retire it with `raftcluster members remove {member.name}`"
         raise try_again(
             "endorsement-needed",

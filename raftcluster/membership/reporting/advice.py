@@ -111,6 +111,8 @@ class Situation:
     """The member that is being removed, if any. No other member can be removed before it."""
     nameless: Collection[str] = ()
     """Members whose host names do not resolve on this host."""
+    removable: Collection[str] = ()
+    """The member that is `away`, if the only voter can remove it alone."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of the given standings. Those most likely to have all the data come first."""
@@ -460,7 +462,9 @@ def _choose(situation: Situation, name: str) -> Step:
 
 def _handle_lost_data(situation: Situation, name: str) -> Step:
     """Return the step for a member whose data is lost."""
-    if situation.can_change_members(MemberStanding.UP):
+    is_retired_partner = name in situation.removable and situation.standings[name] is MemberStanding.GONE
+    has_quorum = is_endorsed(situation.voters, situation.having(MemberStanding.UP))
+    if situation.can_change_members(MemberStanding.UP) or (is_retired_partner and has_quorum):
         return _replace(situation, name)
     if silent := _silent_non_observers(situation):
         return _start(situation, silent[0])
