@@ -18,7 +18,6 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.system.launcher import CLEARING_ADVICE, clearing_advice, this_host_command
 from raftcluster.lifecycle import host_teardown, teardown_watch
-from raftcluster.lifecycle.destruction import unreached_error
 
 
 @click.command(cls=Command)
@@ -155,7 +154,7 @@ def _report(outcome: str, event_id: str, tombstone: str | None, keep_software: b
     text = _carry_option("\n".join(lines), keep_software)
     output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, text)
     if missing:
-        error = unreached_error(missing, event_id)
+        error = teardown_watch.unreached_error(missing, event_id)
         error.remedy = _carry_option(error.remedy, keep_software)
         fail(error)
 

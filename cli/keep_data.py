@@ -14,7 +14,6 @@ from raftcluster.errors import Incomplete, NotRunning, RaftclusterError
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle import host_teardown, leaving, teardown_watch
-from raftcluster.lifecycle.destruction import unreached_error
 
 _TWO_CLUSTERS: Final = (
     "this host was not removed, as far as it knows, so the other members may go on as a separate cluster; "
@@ -46,7 +45,7 @@ def dismantle(confirm: str | None, *, every_node: bool, dry_run: bool, app: str 
         raise
     finish(event_id, app)
     if missing := teardown_watch.unconfirmed_members(path, event_id):
-        fail(unreached_error(missing, event_id))
+        fail(teardown_watch.unreached_error(missing, event_id))
 
 
 def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -> None:

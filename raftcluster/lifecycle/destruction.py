@@ -22,7 +22,6 @@ from typing import Any, Final
 from raftcluster.codec import Value
 from raftcluster.errors import (
     FrameError,
-    Incomplete,
     MissingPrivilege,
     RaftclusterError,
     Refusal,
@@ -47,6 +46,7 @@ from raftcluster.internal.system.file_status import exists, is_dir, is_file, tre
 from raftcluster.internal.system.launcher import CLEARING_ADVICE, local_command, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
+from raftcluster.lifecycle.teardown_watch import unreached_error
 from raftcluster.membership.api import POLL_INTERVAL, administer, check_note, facts_of, read
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.node_record import LEFT
@@ -380,16 +380,6 @@ class ClusterDestruction:
         if set(request) == {"tombstone"} and isinstance(request["tombstone"], str):
             return find_tombstone(self._directory.path, request["tombstone"])
         raise Rejected("unsupported request", subject=stream.address)
-
-
-def unreached_error(names: Sequence[str], event_id: str) -> Incomplete:
-    """Return the error for a destruction that goes ahead, although it has not reached the members `names`."""
-    return Incomplete(
-        f"the cluster has ended, but these hosts were not reached, and may still have its data and keys: "
-        f"{', '.join(names)}",
-        subject=event_id,
-        remedy=f"on each of them, {CLEARING_ADVICE}",
-    )
 
 
 def _firewall_step(node: Mapping[str, Any]) -> str:

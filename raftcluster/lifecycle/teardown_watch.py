@@ -8,16 +8,25 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.errors import InProgress, MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
+from raftcluster.errors import (
+    Incomplete,
+    InProgress,
+    MissingPrivilege,
+    NotRunning,
+    OutcomeUnknown,
+    Refusal,
+    Rejected,
+    Unavailable,
+)
 from raftcluster.events.log import read_events
 from raftcluster.internal.error_classes import recast
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
+from raftcluster.internal.system.launcher import CLEARING_ADVICE, Launcher, lock_holder, this_host_command
 from raftcluster.membership.teardown.cleanup import MARKER, is_wiped
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
 
@@ -129,3 +138,13 @@ def unconfirmed_members(directory: Path, event_id: str) -> list[str]:
     except Refusal, OSError:
         return []
     return [name for fields in found if fields["event_id"] == event_id for name in fields["members"]]
+
+
+def unreached_error(names: Sequence[str], event_id: str) -> Incomplete:
+    """Return the error for a destruction that goes ahead, although it has not reached the members `names`."""
+    return Incomplete(
+        "the cluster has ended, but these hosts were not reached, and may still have its data and keys: "
+        f"{', '.join(names)}",
+        subject=event_id,
+        remedy=f"on each of them, {CLEARING_ADVICE}",
+    )
