@@ -100,6 +100,17 @@ def test_unknown_key_needs_acceptance_and_a_changed_key_is_refused(site: SshSite
     assert site.admin.output_of("cat", "/root/new") == ssh.known(site.keys)
 
 
+def test_deployment_logs_in_with_the_same_password_and_acceptance(site: SshSite) -> None:
+    run(
+        site,
+        """
+        first_contact = replace(by_password, known_hosts=Path("/root/deployment"))
+        pushed = raftcluster.uninstall(["mx1.test"], raftcluster.Way(first_contact, password, lambda host, keys: keys))
+        assert [row["undone"] for row in pushed.rows()] == [True], pushed
+        """,
+    )
+
+
 def test_examine_accepts_standalone_hosts_of_a_product(site: SshSite) -> None:
     init = (
         "import raftcluster; "

@@ -93,7 +93,9 @@ def test_host_joins_while_a_voter_is_down_and_the_voter_returns(
             raftcluster.join(tmp_path / "new", listen=("127.0.0.1", cluster.ports[2]), **how)
         assert read(node).newest == newest, "no voter is left out for a host that is refused"
 
-        raftcluster.join(tmp_path / "new", listen=("127.0.0.1", free_ports(1)[0]), **how)
+        lines: list[str] = []
+        raftcluster.join(tmp_path / "new", listen=("127.0.0.1", free_ports(1)[0]), progress=lines.append, **how)
+        assert "mx2 is down" in lines, "its firewall is not to blame"
         with raftcluster.Node.open(tmp_path / "new", nameservers=None, outlet=None) as new:
             eventually(lambda: new.id in read(node).chain_voters() and read(node).pending is None, SECONDS)
             eventually(lambda: node.members.get("mx3").role == "voter", SECONDS)

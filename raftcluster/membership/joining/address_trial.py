@@ -15,7 +15,7 @@ that the joiner reached. In a larger cluster the name is kept, because other mem
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -81,12 +81,12 @@ def as_joiner(stream: TlsStream, listen: Address, progress: Callable[[str], None
 
 
 def as_member(
-    stream: TlsStream, members: Sequence[Member], name: str, advertised: Address, reached: Address
+    stream: TlsStream, members: Sequence[Member], up: Collection[str], name: str, advertised: Address, reached: Address
 ) -> TriedAddresses:
     """Run the member's side of the trial: have the joiner try the addresses of `members`, then try the joiner's.
 
-    `name` is the joiner's name, and `reached` is the address at which it reached this node. Stream errors propagate to
-    the caller.
+    `up` has the ids of the members that this node reaches. `name` is the joiner's name, and `reached` is the address at
+    which it reached this node. Stream errors propagate to the caller.
     """
     check_address(*advertised)
     # An observer that is down, or whose name is unknown to the joiner, must neither delay nor prevent the join.
@@ -104,6 +104,8 @@ def as_member(
             notes.append(f"{name} cannot look up {member.host}: {member.name} gets the address {sockets.text(reached)}")
         elif finding == UNKNOWN:
             obstacle = _unknown(name, member.host, f"start {member.name} with `serve --advertise ADDRESS:PORT`")
+        elif finding == SILENT and member.node_id not in up:
+            notes.append(f"{member.name} is down")
         elif finding == SILENT:
             notes.append(_warning(member.name, (member.host, member.port)))
 

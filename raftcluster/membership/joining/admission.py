@@ -313,7 +313,7 @@ class Admission:
         members = [member for member in view.live().values() if member.node_id != asked["node"]]
         advertised = (asked["host"], asked["port"])
         reached = to_address(asked["reached"], "reached")
-        tried = address_trial.as_member(stream, members, asked["name"], advertised, reached)
+        tried = address_trial.as_member(stream, members, self._quorum().up, asked["name"], advertised, reached)
         if tried.obstacle is not None:
             if "former" not in asked:
                 raise tried.obstacle
