@@ -43,7 +43,7 @@ def test_join_is_refused_while_one_of_two_voters_is_stopped() -> None:
     alone = frozenset({"n1"})
     with pytest.raises(TryAgain, match="mx2 has given up its vote for a stop, and a join needs both") as refused:
         rotation_for_join(joined_by("n2").view, Quorum(alone, alone), tuple)
-    assert "start it" in refused.value.remedy
+    assert refused.value.remedy.startswith("start mx2")
 
 
 def test_join_is_refused_if_a_quorum_cannot_endorse() -> None:
