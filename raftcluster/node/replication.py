@@ -233,7 +233,7 @@ class Replication:
         if revision != self._members_revision:
             self._members_revision = revision
             members = tables.live_members()
-            # A removed member must learn of its removal now. Once its link is closed, firewalls keep it from asking.
+            # A removed member must learn of its removal now. A firewall may keep it from asking afterward.
             self.replica.engine.send_final_appends(self.replica.guard.linked - {each.node_id for each in members})
             self.replica.retention.set_members(each.node_id for each in members)
             self.runtime.observers = frozenset(each.node_id for each in members if each.role == "observer")

@@ -1,4 +1,4 @@
-"""A running member learns of its removal over its link, because firewalls keep it from asking afterward."""
+"""A running member learns of its removal over its link, because a firewall may keep it from asking afterward."""
 
 from __future__ import annotations
 

@@ -22,7 +22,6 @@ from typing import Final
 
 from raftcluster.codec import Value, pack
 from raftcluster.internal.machines.feature_gate import DISMANTLED
-from raftcluster.internal.system.launcher import CLEARING_ADVICE
 from raftcluster.membership.reconciliation.actions import (
     Action,
     Alarm,
@@ -47,7 +46,7 @@ If it has archived the tombstone, it wipes itself. If a majority has not signed 
 """
 UNSIGNED_REMEDY: Final = (
     "start the members that are down; if they are gone for good, stop the node on each remaining host, "
-    f"and {CLEARING_ADVICE}"
+    "and run raftcluster destroy --this-host --keep-data there, or the same without --keep-data to delete the data"
 )
 """The remedy for a destruction that is stuck because too few members are up to sign the tombstone."""
 ALLOWED_VERBS: Final = ("destroy", "signed", "recorded")
