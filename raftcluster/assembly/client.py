@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.calls.node_client import ANSWER_SECONDS
-from raftcluster.server.socket_clients import ControlClient
+from raftcluster.calls.socket_clients import ControlClient
 
 
 class Client(RemoteNode):

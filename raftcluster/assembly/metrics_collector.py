@@ -15,9 +15,9 @@ from raftcluster.errors import RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.system.install_advice import PROMETHEUS_CLIENT, install_command
 from raftcluster.internal.throttling.quiet_log import QuietLog
-from raftcluster.server.api import CALLS, METRICS
 
 if TYPE_CHECKING:
     from raftcluster.assembly.client import Client
@@ -135,7 +135,7 @@ def _reader(source: object) -> Callable[[], list[Family]]:
 
 def _read_remote(source: RemoteNode) -> list[Family]:
     client = internals(source)
-    client.know(CALLS)
-    outgoing = client.outgoing(METRICS.name, {}, None)
+    with outside_once():
+        outgoing = client.outgoing("status.metrics", {}, None)
     outgoing = outgoing._replace(seconds=ANSWER_SECONDS, max_seconds=ANSWER_SECONDS, patience=PATIENCE_SECONDS)
     return list(wait_for_result(client, outgoing))

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from raftcluster.calls.node_client import NodeClient
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteIteration
+from raftcluster.calls.socket_clients import ControlClient, LastingClient
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
@@ -27,8 +28,7 @@ from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.waiting.leaders import LeaderCallback, LeaderThread
 from raftcluster.machine import ReadTables
-from raftcluster.server import node_calls
-from raftcluster.server.socket_clients import ControlClient, LastingClient
+from raftcluster.node import node_calls
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from raftcluster.mail.maillog.remote import RemoteMailLog
     from raftcluster.mail.quarantine.remote import RemoteQuarantine
     from raftcluster.membership.remote import RemoteCerts, RemoteMembers, RemoteTokens
+    from raftcluster.node.machine_calls import RemoteLeaders, RemoteObjects, RemoteProposer, RemoteQueries
     from raftcluster.node.remote import RemoteTeardown
     from raftcluster.notifications.remote import RemoteNotifications
-    from raftcluster.server.api import RemoteLeaders, RemoteObjects, RemoteProposer, RemoteQueries
     from raftcluster.server.web.remote import RemoteWeb
     from raftcluster.verification.report import VerificationReport
 
@@ -106,7 +106,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
     @lazy_property
     def leaders(self) -> RemoteLeaders:
         """See `node.leaders`."""
-        from raftcluster.server.api import CALLS, RemoteLeaders
+        from raftcluster.node.machine_calls import CALLS, RemoteLeaders
 
         self._client.know(CALLS)
         return RemoteLeaders(self._client)
@@ -191,7 +191,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
     @lazy_property
     def _remote_objects(self) -> RemoteObjects:
-        from raftcluster.server.api import CALLS, RemoteObjects
+        from raftcluster.node.machine_calls import CALLS, RemoteObjects
 
         self._client.know(CALLS)
         return RemoteObjects(self._client.lasting)
@@ -199,7 +199,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
     @lazy_property
     def _proposer(self) -> RemoteProposer:
         """The sender of commands."""
-        from raftcluster.server.api import CALLS, RemoteProposer
+        from raftcluster.node.machine_calls import CALLS, RemoteProposer
 
         self._client.know(CALLS)
         return RemoteProposer(self._client.lasting)
@@ -207,7 +207,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
     @lazy_property
     def _queries(self) -> RemoteQueries:
         """The runner of queries."""
-        from raftcluster.server.api import CALLS, RemoteQueries
+        from raftcluster.node.machine_calls import CALLS, RemoteQueries
 
         self._client.know(CALLS)
         return RemoteQueries(self._client.lasting)
@@ -356,7 +356,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         While the node is down, the callback is told that there is no leader. The calls continue after the node
         restarts.
         """
-        from raftcluster.server.api import RemoteLeaders
+        from raftcluster.node.machine_calls import RemoteLeaders
 
         lasting = self._client.lasting
         lasting.connection()  # If the handle is closed, fail here rather than on the callback's thread.

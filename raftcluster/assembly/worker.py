@@ -23,12 +23,11 @@ import raftcluster.config.worker
 import raftcluster.leases.remote
 import raftcluster.mail.greylist.worker
 import raftcluster.mail.quarantine.remote
-import raftcluster.notifications.remote
-import raftcluster.server.api  # noqa: F401
+import raftcluster.node.machine_calls  # noqa: F401
 from raftcluster.assembly.remote_node import RemoteNode
+from raftcluster.calls.socket_clients import LastingClient
 from raftcluster.mail.maillog import remote as maillog
 from raftcluster.mail.maillog.worker import WorkerMailLog
-from raftcluster.server.socket_clients import LastingClient
 
 
 class Worker(RemoteNode):

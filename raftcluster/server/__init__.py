@@ -1,8 +1,8 @@
 """The sockets and the web server through which other processes reach a node.
 
 They are independent of any extension's features. Start reading at `service`, which starts them. A call travels from
-a `Worker` or a `Client` through `socket_clients` and `raftcluster.calls` to the socket, where `client_connection` reads
-it and `call_server` executes it. It may first wait in a `call_queue`, or be answered from the `config_cache`.
+a `Worker` or a `Client` through `raftcluster.calls` to the socket, where `client_connection` reads it and `call_server`
+executes it. It may first wait in a `call_queue`, or be answered from the `config_cache`.
 `control_server` and `worker_server` specialize that server for each socket, and `streams` sends streamed results.
 
 Two rules apply throughout:

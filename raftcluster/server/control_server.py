@@ -9,16 +9,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from raftcluster.calls import access
 from raftcluster.calls.call import Right
 from raftcluster.calls.protocol import CallRequest
 from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError
 from raftcluster.internal.private import internals
 from raftcluster.lifecycle.forming.empty_host import Waiting
-from raftcluster.server import access
+from raftcluster.node.node_calls import StatusWatch
 from raftcluster.server.call_server import CallServer, OfferedCall, offered_calls, user_name
 from raftcluster.server.client_connection import ClientConnection
-from raftcluster.server.node_calls import StatusWatch
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
@@ -64,7 +64,7 @@ class ControlServer(CallServer):
 
 
 class GroupServer(ControlServer):
-    """A control socket for a Unix group. It serves only the calls that the group's right permits; see `access`."""
+    """A control socket for a Unix group. It serves only the calls that the right permits; see `calls.access`."""
 
     def __init__(
         self, node: CoreNode, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]

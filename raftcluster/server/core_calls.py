@@ -4,15 +4,29 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftcluster.calls.call import SocketCall
+from raftcluster.calls.call_table import CallTable
+from raftcluster.codec import Value
 from raftcluster.config import remote as config
 from raftcluster.leases import remote as leases
 from raftcluster.lifecycle.backup import remote as backups
 from raftcluster.membership import remote as membership
+from raftcluster.node import machine_calls, node_calls
 from raftcluster.node import remote as teardown
+from raftcluster.node.node import CoreNode
 from raftcluster.notifications import remote as notifications
-from raftcluster.server import api, node_calls
 from raftcluster.server.web import remote as web
 
-CORE_TABLES: Final = tuple(
-    module.CALLS for module in (node_calls, api, config, leases, notifications, membership, backups, teardown, web)
-)
+
+def _metrics(node: CoreNode) -> Value:
+    """Return the node's metrics, for a `MetricsCollector` in another process."""
+    from raftcluster.server.metrics import read_metrics  # Most nodes are never asked for them.
+
+    return read_metrics(node, node.status())
+
+
+_METRICS: Final = CallTable()
+_METRICS.add(SocketCall("status.metrics", api=_metrics, run=_metrics, right="read", is_brief=True))
+
+_MODULES: Final = (node_calls, machine_calls, config, leases, notifications, membership, backups, teardown, web)
+CORE_TABLES: Final = (*(module.CALLS for module in _MODULES), _METRICS)

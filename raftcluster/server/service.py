@@ -12,6 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
+from raftcluster.calls.access import group_socket
 from raftcluster.calls.call import Right
 from raftcluster.calls.socket_path import CONTROL, WORKERS
 from raftcluster.errors import Refusal, Removed, Unavailable
@@ -27,7 +28,6 @@ from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.last_failure import forget_failure, note_failure, noting_failure
 from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
-from raftcluster.server.access import group_socket
 from raftcluster.server.call_server import CallServer
 from raftcluster.server.control_server import ControlServer, GroupServer, WaitingServer
 from raftcluster.server.open_files import raise_file_limit

@@ -16,7 +16,8 @@ from raftcluster import codec
 from raftcluster.assembly.worker import Worker
 from raftcluster.calls import protocol
 from raftcluster.calls.call import SocketCall
-from raftcluster.server import api, large_frames
+from raftcluster.node import machine_calls
+from raftcluster.server import large_frames
 from raftcluster.server.call_server import OfferedCall
 from raftcluster.server.large_frames import FRAME_CONTAINERS, LARGE_FRAME_BYTES
 from raftcluster.server.worker_server import WorkerServer
@@ -125,8 +126,8 @@ def test_query_with_an_oversized_response_is_aborted_early(
 
         assert "a frame is limited to" in query(1, [["leases", b"", None, 1_000]] * 50)["message"]
         assert len(scans) == 4
-        assert query(2, [["leases", b"b"]] * api.QUERY_READS)[1] == [None] * api.QUERY_READS
-        assert "reads in one query" in query(3, [["leases", b"b"]] * (api.QUERY_READS + 1))["message"]
+        assert query(2, [["leases", b"b"]] * machine_calls.QUERY_READS)[1] == [None] * machine_calls.QUERY_READS
+        assert "reads in one query" in query(3, [["leases", b"b"]] * (machine_calls.QUERY_READS + 1))["message"]
 
 
 def test_query_flood_is_throttled_before_reaching_the_node(

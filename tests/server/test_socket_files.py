@@ -12,9 +12,9 @@ import pytest
 
 import raftcluster
 from raftcluster import Client, Service, Worker
+from raftcluster.calls.access import group_socket
 from raftcluster.internal.concurrency import jobs
 from raftcluster.node.alarms.fitness import alarmed_reason
-from raftcluster.server.access import group_socket
 from raftcluster.transport import sockets
 from raftcluster.transport.socket_file import SocketFile
 from tests.support.helpers import eventually, free_ports

@@ -1,4 +1,4 @@
-"""The calls behind `propose`, `query`, replicated objects, `on_leader` and the metrics, with their clients."""
+"""The calls behind `propose`, `query`, replicated objects and `on_leader`, with their clients."""
 
 from __future__ import annotations
 
@@ -162,14 +162,6 @@ def _changes(node: CoreNode, *, machine: str) -> AsyncIteration[bool]:
     return lines.awatch()
 
 
-def _metrics(node: CoreNode) -> Value:
-    """Return the node's metrics, for a `MetricsCollector` in another process."""
-    from raftcluster.server.metrics import read_metrics  # Workers load this module, and have no use for the node's.
-
-    return read_metrics(node, node.status())
-
-
-METRICS: Final = CALLS.add(SocketCall("status.metrics", api=_metrics, run=_metrics, right="read", is_brief=True))
 CALLS.add(SocketCall(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
 CALLS.add(SocketCall("propose", api=_propose, run=_propose))
 QUERY: Final = CALLS.add(SocketCall("query", api=_rows, run=_rows, run_in_loop=_arows))

@@ -9,7 +9,7 @@ use up the owner's connections. Each `Call` names the right that it needs:
   changing the keys below `local/`, which name files on the host; managing invitations, certificates and backups;
   removing members or the cluster; and reading the bodies of held mail.
 
-The keys in which raftcluster stores its own data need the same right as their dedicated calls; see `key_rights`.
+The keys in which raftcluster stores its own data need the same right as their dedicated calls; see `server.key_rights`.
 """
 
 from __future__ import annotations

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 from weakref import WeakSet, WeakValueDictionary
 
+from raftcluster.calls.access import choose_socket
 from raftcluster.calls.node_client import ANSWER_SECONDS, KnownCalls, WorkerBacklog
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.remote_stream import StreamClient
@@ -15,7 +16,6 @@ from raftcluster.calls.socket_path import CONTROL, socket_at
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.system import forks
-from raftcluster.server.access import choose_socket
 
 OWN_CONNECTIONS: Final = 4
 """Number of a `Client`'s concurrent calls that get a connection of their own. The control socket accepts only 64."""
