@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
+from pathlib import PurePath
+from typing import Any
 
 from raftcluster.cli import output
-
-_TASK_PREFIX: Final = "for you to do: "
-"""How an extension marks a step that is left to the operator."""
+from raftcluster.lifecycle.teardown_steps import Step, describe, from_notes
 
 
 def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
@@ -21,13 +21,31 @@ def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
     hosts_by_task = defaultdict[str, list[str]](list)
     for row in plan:
         steps = []
-        for step in row["steps"]:
-            if in_full or (row["reached"] and not step.startswith(_TASK_PREFIX)):
+        for step in row.get("actions") or from_notes(row["steps"]):  # A node of 2.0 has only the sentences.
+            if in_full or (row["reached"] and step["action"] != "task"):
                 steps.append(step)
             else:
-                hosts_by_task[step.removeprefix(_TASK_PREFIX)].append(row["node"])
+                hosts_by_task[step["text"]].append(row["node"])
         if steps:
-            parts.append(output.numbered(row["node"], steps))
+            parts.append(host_plan(row["node"], steps, in_full=in_full))
     if tasks := [f"{', '.join(hosts)}: {task}" for task, hosts in hosts_by_task.items()]:
         parts.append(output.numbered("for you to do", tasks))
     return "\n".join(parts)
+
+
+def host_plan(name: str, steps: Iterable[Step], *, in_full: bool) -> str:
+    """Return the numbered steps of one node. Only with `in_full` does each file have its own step, with its size."""
+    return output.numbered(name, map(describe, steps) if in_full else _grouped_by_folder(steps))
+
+
+def _grouped_by_folder(steps: Iterable[Step]) -> Iterator[str]:
+    """Merge consecutive removals from one folder. Every name stays, since a file there may be the operator's own."""
+    for folder, group in groupby(steps, _folder):
+        if folder is None:
+            yield from map(describe, group)
+        else:
+            yield f"remove from {folder}: {', '.join(PurePath(step['path']).name for step in group)}"
+
+
+def _folder(step: Step) -> PurePath | None:
+    return PurePath(step["path"]).parent if step["action"] == "remove" else None

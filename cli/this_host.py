@@ -10,10 +10,12 @@ from pathlib import Path
 
 from raftcluster.cli import output
 from raftcluster.cli.common import author, confirmed, control, data_directory, progress
+from raftcluster.cli.destroy_plan import host_plan
 from raftcluster.internal.private import internals
 from raftcluster.lifecycle import host_teardown
 from raftcluster.lifecycle.host_teardown import LocalNode
 from raftcluster.lifecycle.service_file import service_setting
+from raftcluster.lifecycle.teardown_steps import describe
 from raftcluster.mail.quarantine.local_losses import held_mail_losses
 
 
@@ -35,7 +37,7 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     if dry_run or (confirm is None and not node.is_teardown_begun):
         steps = host_teardown.plan(path, keep_software=keep_software)
         lines = [
-            output.numbered(node.name, steps),
+            host_plan(node.name, steps, in_full=dry_run),
             *(f"this would delete {loss}" for loss in losses),
             *(
                 ["to go on alone with the data instead, add --keep-data"]
@@ -46,7 +48,7 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
         ]
         plan = "\n".join(lines)
         if dry_run:
-            output.result({"changed": False, "event_id": None, **report, "steps": steps}, plan)
+            output.result({"changed": False, "event_id": None, **report, "steps": list(map(describe, steps))}, plan)
             return
         progress(plan)
         confirm = confirmed(confirm)

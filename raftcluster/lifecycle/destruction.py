@@ -35,7 +35,6 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
-from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.error_classes import NOT_ENABLED, try_again
 from raftcluster.internal.host import Host
@@ -46,6 +45,7 @@ from raftcluster.internal.system.file_status import exists, is_dir, is_file, tre
 from raftcluster.internal.system.launcher import CLEARING_ADVICE, local_command, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
+from raftcluster.lifecycle.teardown_steps import Step, describe, from_notes, other_steps, removal
 from raftcluster.lifecycle.teardown_watch import unreached_error
 from raftcluster.membership.api import POLL_INTERVAL, administer, check_note, facts_of, read
 from raftcluster.membership.changes.removal import Quorum
@@ -69,6 +69,7 @@ log = get_queued_logger("raftcluster.cluster")
 _PLAN_OPTIONS: Final = ("keep_software", "keep_data")
 """The keys that a request for a member's teardown plan may have besides "plan". Each is present only if it is true."""
 _DISK_FULL: Final = "cannot keep its data, because its disk is full"
+"""The whole plan of a member that refuses. The text is part of the protocol with members of 2.0."""
 UNREACHED: Final = (
     f"is down, and learns of this only if a node runs on another of these hosts when it returns; "
     f"otherwise, on that host, {CLEARING_ADVICE}"
@@ -302,7 +303,7 @@ class ClusterDestruction:
             return list(pool.map(lambda member: self._plan_of(member, options), members))
 
     def _plan_of(self, member: Member, options: Mapping[str, bool]) -> dict[str, Value]:
-        steps = [UNREACHED]
+        steps = other_steps(UNREACHED)
         reached = False
         try:
             own = member.node_id == self._host.id
@@ -310,44 +311,49 @@ class ClusterDestruction:
             reached = True
         except RaftclusterError as error:
             log.info("no plan from %s: %s", member.name, error)
-        if _DISK_FULL in steps:
+        if steps == other_steps(_DISK_FULL):
             raise StorageFull(f"{member.name} {_DISK_FULL}", subject=member.name, remedy="free disk space there")
-        return {"node": member.name, "node_id": member.node_id, "reached": reached, "steps": [*steps]}
+        row = {"node": member.name, "node_id": member.node_id, "reached": reached}
+        return {**row, "steps": list(map(describe, steps)), "actions": steps}
 
-    def _ask_plan(self, peer: str, options: Mapping[str, bool]) -> list[str]:
+    def _ask_plan(self, peer: str, options: Mapping[str, bool]) -> list[Step]:
         with closing(self._open_stream(peer, JOIN)) as stream:
             request: dict[str, Value] = {"plan": True, **options}
             stream.send(request)
             answer = stream.receive()
-        if not isinstance(answer, dict) or not isinstance(steps := answer.get("answer"), list):
-            raise FrameError("the answer is not a plan", subject=peer)
-        return [str(each) for each in steps]
+        match answer:
+            case {"actions": list(steps)} if all(isinstance(each, dict) and "action" in each for each in steps):
+                return steps
+            case {"answer": list(sentences)}:
+                return from_notes(map(str, sentences))
+        raise FrameError("the answer is not a plan", subject=peer)
 
     def answer_plan(self, request: Value) -> Value:
         """If `request` asks for this node's teardown plan, return the answer. Otherwise return None."""
         if not isinstance(request, dict) or request.get("plan") is not True:
             return None
-        return {"answer": [*self.steps(**{name: request.get(name) is True for name in _PLAN_OPTIONS})]}
+        steps = self.steps(**{name: request.get(name) is True for name in _PLAN_OPTIONS})
+        return {"answer": list(map(describe, steps)), "actions": steps}  # A member of 2.0 reads only the first.
 
-    def steps(self, keep_software: bool = False, keep_data: bool = False) -> list[str]:
-        """Return this node's teardown plan as a list of human-readable steps."""
+    def steps(self, keep_software: bool = False, keep_data: bool = False) -> list[Step]:
+        """Return this node's teardown plan."""
         directory = self._directory
         system = self._recorder.system_log.system()
         if keep_data and not disk.has_space(directory.path):
-            return [_DISK_FULL]
-        steps = [
+            return other_steps(_DISK_FULL)
+        steps = other_steps(
             f"record the event cluster-destroyed in {directory.events}" + (f" and {system}" if system else ""),
             f"keep the tombstone and the events in {archive(directory.path)}",
             "stop the node",
-        ]
+        )
         if keep_data:
-            return [*steps, *leaving_steps(directory.read_node())]
+            return steps + other_steps(*leaving_steps(directory.read_node()))
         lost = "".join(f", including its {each.name} ({each.count()})" for each in self._divisibles)
         return [
             *steps,
-            f"delete the cluster's data{lost}; --keep-data would keep it",
+            *other_steps(f"delete the cluster's data{lost}; --keep-data would keep it"),
             *removal_steps(directory.path, directory.read_node(), keep_software),
-            *self._notes(),
+            *from_notes(self._notes()),
         ]
 
     def progress(self) -> dict[str, Value]:
@@ -396,15 +402,15 @@ def leaving_steps(node: Mapping[str, Any]) -> list[str]:
     ]
 
 
-def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> list[str]:
+def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> list[Step]:
     """Describe the steps that `finish` and the removal of the installed software take for the node in `path`.
 
     `node` is the content of its node.json.
     """
     mark = Mark.of_node(path, node).file
-    steps = [_firewall_step(node)]
+    steps = other_steps(_firewall_step(node))
     if os.path.lexists(mark):
-        steps.append(f"remove {mark}")
+        steps += other_steps(f"remove {mark}")
     if marked := cleanup.find_marker(path):
         before = marked.before
         keep_software = keep_software or not marked.software
@@ -421,9 +427,8 @@ def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> l
         last = f"remove {' and '.join([str(path), *before.get('made', [])])}"
     return [
         *steps,
-        *(f"remove {path / name} ({_size(path / name)})" for name in sorted(removed)),
-        last,
-        *installed_software.steps(installed_software.here(), path, keep_software),
+        *(removal(path / name, _size(path / name)) for name in sorted(removed)),
+        *other_steps(last, *installed_software.steps(installed_software.here(), path, keep_software)),
     ]
 
 
@@ -641,8 +646,8 @@ def finish_stopped(
         installed_software.remove(prefix)
 
 
-def _size(path: Path) -> str:
-    """Return the total size of the files that removing `path` would delete, formatted for display.
+def _size(path: Path) -> int | None:
+    """Return the total size of the files that removing `path` would delete, or None if some cannot be read.
 
     Symlink targets are not deleted, so they are not counted.
     """
@@ -656,5 +661,5 @@ def _size(path: Path) -> str:
         except FileNotFoundError:  # A running node deletes files at any time.
             continue
         except PermissionError:
-            return "size unknown: permission denied"
-    return f"{size / limits.MIB:.1f} MiB" if size >= limits.MIB else f"{size} bytes"
+            return None
+    return size

@@ -15,7 +15,8 @@ class Teardown:
     def plan(self, *, keep_software: bool = False, keep_data: bool = False) -> list[dict[str, Value]]:
         """Return each node's teardown plan, without changing anything.
 
-        Each plan has the keys "node", "node_id", "reached" and "steps", with the steps in order.
+        Each plan has the keys "node", "node_id", "reached" and "steps", with the steps in order. "actions" has the same
+        steps as records, unless the node runs 2.0.
 
         Like `destroy`, raises `TryAgain` or `StorageFull` if the members are not ready for it.
         """

@@ -99,12 +99,15 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "monday"
 
 
-def test_destroy_prompt_shows_the_steps_that_the_dry_run_lists(path: Path) -> None:
+def test_destroy_prompt_groups_the_files_that_the_dry_run_lists(path: Path) -> None:
     (path / "former").mkdir()
     plan = run(path, "destroy", "--this-host", "--dry-run").stdout
     assert f"remove {path / 'former'}" in plan
     prompt = run(path, "destroy", "--this-host", given="no\n").stderr
-    assert [line for line in plan.splitlines() if line not in prompt] == []
+    assert f"remove from {path}: {', '.join(sorted(os.listdir(path)))}\n" in prompt
+    assert f"{path}/" not in prompt
+    other_lines = [line.lstrip(" 0123456789") for line in plan.splitlines() if f"{path}/" not in line]
+    assert [line for line in other_lines if line not in prompt] == []
 
 
 @pytest.mark.slow
@@ -112,7 +115,7 @@ def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, progr
     (path / "former").mkdir()
     with Service(path, policy=None, ready_seconds=SECONDS):
         prompt = run(path, "destroy", given="no\n").stderr
-        assert f"remove {path / 'former'} (" in prompt
+        assert "former" in find(f"remove from {re.escape(str(path))}: (.*)", prompt).split(", ")
         assert f"remove what a push installed here: {program}" in prompt
         assert "leave the program" in run(path, "destroy", "--keep-software", given="no\n").stderr
 

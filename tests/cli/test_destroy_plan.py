@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from raftcluster.cli.destroy_plan import cluster_plan
+from raftcluster.lifecycle.teardown_steps import describe, from_notes, other_steps, removal
 
 
 def test_full_plan_keeps_each_task_with_its_host():
@@ -28,4 +31,31 @@ def test_short_plan_ends_with_the_tasks_of_all_hosts():
         "for you to do:",
         "  1. mx1, mx3: edit main.cf",
         "  2. mx2: is down",
+    ]
+
+
+def test_only_the_short_plan_groups_files_by_folder():
+    actions = [
+        removal(Path("/data/log"), 3 * 2**20),
+        removal(Path("/data/a (1 bytes)"), 12),
+        removal(Path("/elsewhere/tables"), None),
+        *other_steps("remove /data/not-a-file (0 bytes)"),
+        *from_notes(["for you to do: edit main.cf"]),
+    ]
+    plan = [{"node": "mx1", "reached": True, "steps": list(map(describe, actions)), "actions": actions}]
+    assert cluster_plan(plan, in_full=False).splitlines() == [
+        "mx1:",
+        "  1. remove from /data: log, a (1 bytes)",
+        "  2. remove from /elsewhere: tables",
+        "  3. remove /data/not-a-file (0 bytes)",
+        "for you to do:",
+        "  1. mx1: edit main.cf",
+    ]
+    assert cluster_plan(plan, in_full=True).splitlines() == [
+        "mx1:",
+        "  1. remove /data/log (3.0 MiB)",
+        "  2. remove /data/a (1 bytes) (12 bytes)",
+        "  3. remove /elsewhere/tables (size unknown: permission denied)",
+        "  4. remove /data/not-a-file (0 bytes)",
+        "  5. for you to do: edit main.cf",
     ]

@@ -16,6 +16,7 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
+from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage.directory import archive
@@ -80,6 +81,20 @@ def test_all_nodes_log_the_destroy_event_before_deleting_data(three: Cluster) ->
     order = ["certificates", "node.json", "tables", "log", "events.log"]
     positions = [next(n for n, step in enumerate(removed) if step.endswith(f"/{name} removed")) for name in order]
     assert positions == sorted(positions), "what gives access goes first"
+
+
+def test_plan_has_records_from_each_member_that_sends_them(three: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def removed(row: dict[str, Any]) -> list[str]:
+        return [each["path"] for each in row["actions"] if each["action"] == "remove"]
+
+    certificates = str(three.path(1) / "certificates")
+    assert certificates in removed(three.nodes[0].teardown.plan()[1])
+
+    answer_plan = ClusterDestruction.answer_plan  # A member of 2.0 sends only the sentences.
+    monkeypatch.setattr(ClusterDestruction, "answer_plan", lambda *given: {"answer": answer_plan(*given)["answer"]})
+    own, older, _ = three.nodes[0].teardown.plan()
+    assert (bool(removed(own)), older["reached"], removed(older)) == (True, True, [])
+    assert f"remove {certificates} (" in "\n".join(older["steps"])
 
 
 def test_data_directories_are_reusable_immediately_after_destroy(three: Cluster) -> None:
