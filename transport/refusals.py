@@ -53,11 +53,20 @@ class Refused(LinkRefused):
         self, reason: str, message: str, *, subject: str = "", remedy: str = "", by_peer: bool = False
     ) -> None:
         super().__init__(message, subject=subject, remedy=remedy)
+        self.answer = message
+        """With `by_peer`, what the peer has said or done."""
         if reason == "cluster":
             self.code = OtherCluster.code
             self.exit_code = OtherCluster.exit_code
         self.reason = reason
         self.by_peer = by_peer
+
+    @classmethod
+    def from_peer(cls, reason: str, answer: str, remedy: str) -> Refused:
+        """Return the error for a peer that has refused with the words `answer`."""
+        refused = cls(reason, f"the peer refuses: {answer}", remedy=remedy, by_peer=True)
+        refused.answer = answer
+        return refused
 
     def frame(self) -> Value:
         """Return the frame that reports this refusal to the peer."""

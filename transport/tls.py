@@ -369,10 +369,7 @@ def _translate_error(error: ssl.SSLError) -> Refused:
     if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
         return HungUp()
     name = error.reason or "unknown error"
-    by_peer = "_ALERT_" in name
-    return Refused(
-        _ALERT_REASONS.get(name, "tls"),
-        f"{'the peer refuses' if by_peer else 'TLS'}: {name.lower().replace('_', ' ')}",
-        remedy="see the peer's log" if by_peer else "only TLS 1.3 is accepted here",
-        by_peer=by_peer,
-    )
+    reason, words = _ALERT_REASONS.get(name, "tls"), name.lower().replace("_", " ")
+    if "_ALERT_" in name:
+        return Refused.from_peer(reason, words, "see the peer's log")
+    return Refused(reason, f"TLS: {words}", remedy="only TLS 1.3 is accepted here")

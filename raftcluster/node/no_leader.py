@@ -47,7 +47,7 @@ def _reason(refused: Refused) -> str:
     A peer's text is put in quotes, because words such as "here" and "there" are from the peer's point of view.
     """
     if refused.by_peer:
-        return f'the answer is "{refused.message.removeprefix("the peer refuses: ")}"'
+        return f'the answer is "{refused.answer}"'
     return refused.message
 
 
