@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import sys
 import time
 from contextlib import suppress
 from dataclasses import asdict
@@ -14,8 +15,24 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import app_option, load_app
-from raftcluster.cli.cluster import joined_lines, keep_data_option, node_options, realm_option
-from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
+from raftcluster.cli.cluster import (
+    join_while_running,
+    joined_lines,
+    keep_data_option,
+    node_options,
+    realm_option,
+    typed_options,
+)
+from raftcluster.cli.common import (
+    Commands,
+    author,
+    control,
+    data_directory,
+    host_state,
+    json_option,
+    progress,
+    reason_option,
+)
 from raftcluster.cli.members import observer_option
 from raftcluster.errors import InProgress, NotRunning, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
@@ -151,18 +168,29 @@ def request(
     Use these steps if the new host cannot reach a member yet. This step also creates the host's private key, which
     stays on the host. Copy FILE to a member, and run `certs export` there.
     """
-    made = raftcluster.request_certificate(
-        data_directory(),
-        file,
-        mail=not no_mail,
-        keep_data=keep_data,
-        realm=realm,
-        progress=progress,
-        **load_app(app),
-        **new,
-    )
+    if keep_data and host_state():
+        answer = control().call("cluster.request_certificate", options=typed_options({**new, "realm": realm}))
+        for text in answer["notes"]:
+            progress(text)
+        try:
+            file.write_bytes(answer["request"])
+        except OSError as error:
+            raise click.FileError(str(file), error.strerror) from error
+        node_id, name = answer["node_id"], answer["name"]
+    else:
+        made = raftcluster.request_certificate(
+            data_directory(),
+            file,
+            mail=not no_mail,
+            keep_data=keep_data,
+            realm=realm,
+            progress=progress,
+            **load_app(app),
+            **new,
+        )
+        node_id, name = made.node_id, made.name
     output.result(
-        {"node_id": made.node_id, "name": made.name, "file": str(file)},
+        {"node_id": node_id, "name": name, "file": str(file)},
         "on a member run: " + shlex.join(["raftcluster", "certs", "export", "--request", str(file), "DIR"]),
     )
 
@@ -196,16 +224,24 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
 def import_(folder: Path, app: str | None) -> None:
     """Join by files, step 3: on the new host, import DIR. The output explains how to start the node.
 
-    If the request was made with --keep-data, stop the node first.
+    A running `serve` joins at once, so at a terminal you are first asked to compare the root's fingerprint.
     """
-    from raftcluster.membership.joining.root_hashes import imported_root_hash  # Slow: imports cryptography.
+    from raftcluster.membership.joining import root_hashes  # Slow: imports cryptography.
 
-    program = load_app(app, "machines", "extensions", "features")
-    joined = raftcluster.import_bundle(data_directory(), folder, progress=progress, **program)
-    root_hash = imported_root_hash(data_directory(), joined.generation)
+    is_running = bool(host_state())
+    if is_running:
+        bundle = root_hashes.read_exported(folder)
+        root_hash = root_hashes.exported_root_hash(bundle)
+        if sys.stdin.isatty():
+            click.confirm(f"Did `certs export` print the fingerprint {root_hash}?", abort=True, err=True)
+        joined = join_while_running("cluster.import_bundle", bundle=bundle)
+    else:
+        program = load_app(app, "machines", "extensions", "features")
+        joined = raftcluster.import_bundle(data_directory(), folder, progress=progress, **program)
+        root_hash = root_hashes.imported_root_hash(data_directory(), joined.generation)
     lines = [
         f"SHA-256 of the cluster's root certificate: {root_hash}",
-        "start the node only if `certs export` printed the same",
-        *joined_lines(joined, app),
+        *([] if is_running else ["start the node only if `certs export` printed the same"]),
+        *joined_lines(joined, app, is_running=is_running),
     ]
     output.result({**asdict(joined), "root_hash": root_hash}, "\n".join(lines))

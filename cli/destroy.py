@@ -55,11 +55,12 @@ def destroy(
     a member is down, the command names it and exits with 12. Hosts that were removed earlier are not reached either.
     On each such host, use --this-host, with --keep-data unless you want to delete its data.
 
-    With --this-host, the cluster and the other hosts are not affected. The command refuses a working member: run
-    `raftcluster members remove` first. If either form is interrupted, run it again.
+    With --this-host, the cluster and the other hosts are not affected. The command refuses to delete a working
+    member: run `raftcluster members remove` first. If either form is interrupted, run it again.
 
     With --keep-data, nothing is deleted but the keys and firewall rules. Each host goes on as a cluster of one, with a
-    new id and new certificates, and the held messages are divided among the hosts. A stopped node may need --app.
+    new id and new certificates, and the held messages are divided among the hosts. A running `serve` restarts its
+    node by itself, and with --this-host it first has the cluster remove it. A stopped node may need --app.
 
     The event log stays in DIR-destroyed, next to the data directory DIR, or else in DIR/destroyed. You may delete it.
     """

@@ -5,12 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+import click
+
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.app import how_to_start, load_app
-from raftcluster.cli.common import author, confirmed, control, data_directory, fail, progress
+from raftcluster.cli.common import author, confirmed, control, data_directory, fail, host_state, progress
 from raftcluster.cli.destroy_plan import cluster_plan
-from raftcluster.errors import Incomplete, NotRunning, RaftclusterError
+from raftcluster.errors import Incomplete, NotRunning, RaftclusterError, Rejected
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle import host_teardown, leaving, teardown_watch
@@ -53,18 +55,24 @@ def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -
     path = data_directory()
     event_id = leaving.unfinished_event(path)
     call = partial(internals(control().teardown).destroy_this_host, keep_data=True)
-    warning = f"warning: {_TWO_CLUSTERS}" if not event_id and leaving.has_other_members(path) else ""
+    state = "" if event_id else host_state()
+    warning = f"warning: {_TWO_CLUSTERS}" if not (event_id or state) and leaving.has_other_members(path) else ""
     if dry_run or (confirm is None and not event_id):
         node = leaving.read_node(path)
-        host_teardown.call_if_running(path, partial(call, "", dry_run=True))  # A working member refuses.
         steps = leaving.plan(path)
+        if not state:
+            host_teardown.call_if_running(path, partial(call, "", dry_run=True))  # A working member refuses.
+        elif state != "standalone":
+            steps.insert(0, "have the cluster remove this host; if it cannot, go on as a separate cluster")
         plan = f"{output.numbered(node['name'], steps)}\n{warning}".rstrip()
         if dry_run:
             output.result({"changed": False, "event_id": None, "steps": steps}, plan)
             return
         progress(plan)
     was_stopped = False
-    if not event_id:
+    if state:
+        event_id = _leave_running(confirmed(confirm), state, reason, may_ask=confirm is None)
+    elif not event_id:
         name = confirmed(confirm)
         event_id = host_teardown.call_if_running(path, partial(call, name, reason=reason, author=author()))
         was_stopped = not event_id
@@ -83,13 +91,36 @@ def finish(event_id: str, app: str | None, *, was_stopped: bool = False) -> None
         _leave_stopped("", app, "")
     node = leaving.read_node(path)
     missing = teardown_watch.unconfirmed_members(path, event_id)
-    lines = [f"{node['name']} is now a cluster of one, with the id {node['cluster_id']}; recorded as event {event_id}"]
-    start = how_to_start(app)
-    lines.append(
-        start if was_stopped else f"a node that was running under `serve` restarts by itself; otherwise, {start}"
-    )
+    recorded = f"; recorded as event {event_id}" if event_id else ""
+    lines = [f"{node['name']} is now a cluster of one, with the id {node['cluster_id']}{recorded}"]
+    if was_stopped:
+        lines.append(how_to_start(app))
+    elif host_state():  # The call waits for a service that is restarting its node.
+        lines.append("its node is running")
+    else:
+        lines.append(f"unless its program restarts the node, {how_to_start(app)}")
     report = {"event_id": event_id, "node": node["name"], "cluster_id": node["cluster_id"], "missing": missing}
     output.result(report, "\n".join(lines))
+
+
+def _leave_running(confirm: str, state: str, reason: str, *, may_ask: bool) -> str:
+    """Have the running service leave its cluster, and return the id of the event, or "" if it was never in one."""
+    path = data_directory()
+    leave = partial(control().cluster.leave, reason=reason, author=author())
+    is_name = confirm == leaving.read_node(path)["cluster"]
+    try:
+        leave("" if is_name else confirm)  # Only a refusal shows that the host would leave without its cluster.
+    except Rejected as error:
+        if error.code != "not-confirmed" or not is_name:
+            raise
+        if state == "member" and not may_ask:  # A script must not take the quorum from a cluster that works.
+            error.remedy = "to leave anyway, stop the node, and run this command again"
+            raise
+        progress(f"warning: {error.message}")
+        if may_ask:
+            click.confirm("Leave anyway?", abort=True, err=True)
+        leave(confirm)
+    return leaving.last_event(path)
 
 
 def _leave_stopped(confirm: str, app: str | None, reason: str) -> str:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
+import platform
 import signal
-import sys
 from collections.abc import Iterator, Mapping, Sized
 from contextlib import contextmanager
 from functools import partial
@@ -29,12 +29,13 @@ from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.internal.system.variables import without_comment
 
 WEB = "127.0.0.1:9778"
+_LISTEN = "0.0.0.0:9777"
 LEVELS = ("debug", "info", "warning", "error")
 _SECTIONS = {
     "Common options": "--policy --web --alarm-command --app",
     "Mail": "--files --quarantine --release --quarantine-size --deadline --nameserver",
     "Access for other users and programs": "--workers --workers-group --read-group --change-group",
-    "Forming from a roster": "--name --peers --observers --secret-file --node --marks --no-mail",
+    "Forming a cluster": "--name --standalone --peers --observers --secret-file --node --marks --no-mail",
 }
 """The options listed under each heading of `--help`. The remaining options follow under "Other options"."""
 _DETAILS = """\
@@ -181,7 +182,13 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     show_default=True,
     help="Disk space that held mail may use on this host.",
 )
-@_option("--name", help="With --peers: name of the cluster.")
+@_option("--name", help="With --standalone or --peers: name of the cluster.")
+@_option(
+    "--standalone",
+    is_flag=True,
+    help="Create a cluster of one if the data directory is empty, and go back to one after a removal. Listen at "
+    f"--listen ({_LISTEN}) only while other hosts need that.",
+)
 @_option(
     "--peers",
     help="Comma-separated list of all voters, each as [NAME=]HOST[:PORT]. Give every host the same list. A host "
@@ -196,7 +203,7 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     metavar="FILE",
     help="With --peers: file with the secret that all hosts share (at least 32 random bytes).",
 )
-@_option("--node", help="This host's name in --peers, if the node cannot find its entry by address or host name.")
+@_option("--node", help="This host's name, for --standalone, or if the node cannot find its entry in --peers.")
 @_option(
     "--marks",
     type=click.Path(),
@@ -207,7 +214,7 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
 )
 @_option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
 @_option("--firewall", is_flag=True, help="Undo --no-firewall, and admit only members to the node's port.")
-@_option("--no-mail", is_flag=True, help="With --peers: form a cluster without mail, as `init --no-mail` does.")
+@_option("--no-mail", is_flag=True, help="Form a cluster without mail, as `init --no-mail` does.")
 @_option("--listen", type=Address(), help="Change the address to listen on for other nodes. The node remembers it.")
 @_option(
     "--advertise", type=Address(), help="Change the address at which other nodes reach this one. The node informs them."
@@ -247,6 +254,7 @@ def serve(
     no_mail: bool,
     firewall: bool,
     no_firewall: bool,
+    standalone: bool,
     **settings: Any,
 ) -> None:
     """Run this node until SIGTERM or SIGINT. Logs to standard error, and ignores SIGHUP.
@@ -262,8 +270,12 @@ def serve(
     log = logging.getLogger("raftcluster.service")
     settings |= prepare_process(data_directory(), app)
     _report_mistaken_variables(settings, log)
-    settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
-    if no_mail and settings["roster"] is None:
+    founding = {"mail": not no_mail, "firewall": wants_firewall is not False}
+    if standalone:
+        settings["standalone"] = _standalone(settings, listen, advertise, **founding)
+    else:
+        settings["roster"] = _roster(settings, listen, **founding)
+    if no_mail and settings.get("roster") is None:
         raftcluster.existing_node(data_directory(), mail=False)  # --no-mail cannot remove mail from a cluster.
     if settings["workers"] is None:  # `Service` has the default, and would take None for "no socket".
         del settings["workers"]
@@ -271,6 +283,7 @@ def serve(
     service = raftcluster.Service(
         data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings
     )
+    internals(service).allow_restarts()
     # Until here, the handlers from `entry` exit at once, so nothing above may need an orderly stop.
     signals: list[int] = []
 
@@ -287,18 +300,14 @@ def serve(
         _start_over_with_hash_seed(variables, signals)
     if wants_firewall is not None:
         raftcluster.set_firewall(data_directory(), wants_firewall, progress=log.warning)
-    if listen or advertise:  # This comes second, because the new address may need the firewall.
+    if (listen or advertise) and not standalone:  # This comes second, because the new address may need the firewall.
         raftcluster.readdress(data_directory(), listen, advertise, check=True)
-    while True:
-        with service:
-            if line := service.postfix_line:
-                output.echo(
-                    f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}"
-                )
-            service.wait()
-        if signals or not internals(service.node).is_leaving():
-            return
-        log.info("restarting as a cluster of one")
+    with service:
+        if line := service.postfix_line:
+            output.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
+        service.wait()
+    if (listeners := internals(service).next_process()) is not None:  # It has joined a cluster with another seed.
+        _start_over_with_hash_seed(variables | listeners, signals)
 
 
 def _start_over_with_hash_seed(variables: Mapping[str, str], signals: Sized = ()) -> None:
@@ -314,17 +323,16 @@ def _start_over_with_hash_seed(variables: Mapping[str, str], signals: Sized = ()
         signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
         return
     click.get_current_context().close()  # This writes the queued log records.
-    program = len(sys.orig_argv) - len(sys.argv)
-    options, environment = hash_seed.with_seed(record, sys.orig_argv[1:program], variables)
-    os.execve(sys.executable, [sys.executable, *options, *sys.orig_argv[program:]], environment)
+    hash_seed.start_over(record, variables)
 
 
 def _missing_hash_seed(directory: Path) -> bytes | None:
     """Return the record of the hash seed with which this process should start over, or None if it should go on."""
     hash_seed.note_start(directory)
+    record = hash_seed.read(directory)
     if not hash_seed.is_open():
-        return None
-    if (record := hash_seed.read(directory)) is not None:
+        return record if record is not None and hash_seed.is_outdated(record) else None
+    if record is not None:
         return record
     from raftcluster.lifecycle.seed_exchange import obtain  # Slow, and needed only at the first start.
 
@@ -371,6 +379,28 @@ def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) ->
         settings["extensions"] = [*settings.get("extensions", ()), VariablesAlarm(findings)]
         for finding in findings:
             log.warning("%s", finding)
+
+
+def _standalone(
+    settings: dict[str, Any],
+    listen: tuple[str, int] | None,
+    advertise: tuple[str, int] | None,
+    *,
+    mail: bool,
+    firewall: bool,
+) -> raftcluster.Standalone:
+    """Remove the options for forming a cluster from `settings`, and return their `Standalone`."""
+    name, node, *of_roster = map(settings.pop, ("name", "node", "peers", "observers", "secret_file"))
+    if not name or any(of_roster):
+        raise click.UsageError("--standalone needs --name (RAFTCLUSTER_NAME), and cannot be combined with --peers")
+    return raftcluster.Standalone(
+        cluster=name,
+        node=node or platform.node(),
+        listen=listen or _LISTEN,
+        advertise=advertise,
+        mail=mail,
+        firewall=firewall,
+    )
 
 
 def _roster(

@@ -16,6 +16,7 @@ from raftcluster.errors import Refusal
 from raftcluster.internal.concurrency.jobs import Job, Jobs
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.transport import sockets
+from raftcluster.transport.handover import Handover
 
 log = get_queued_logger("raftcluster.service")
 
@@ -31,7 +32,14 @@ class SocketFile:
     """The socket file that a server listens on. Only one thread at a time may use it."""
 
     def __init__(
-        self, path: str, backlog: int, set_rights: Callable[[str], None], jobs: Jobs, *, keeps_folder: bool = False
+        self,
+        path: str,
+        backlog: int,
+        set_rights: Callable[[str], None],
+        jobs: Jobs,
+        *,
+        keeps_folder: bool = False,
+        handover: Handover | None = None,
     ) -> None:
         """Store the settings. Nothing is created until `listen` is called.
 
@@ -41,6 +49,7 @@ class SocketFile:
             set_rights: Sets the group and mode of each new file, before any client can connect.
             jobs: The node's jobs. One of them is marked as failing for as long as the socket cannot be recreated.
             keeps_folder: Never listen in a different folder of the same name, which would be another node's directory.
+            handover: Keeps the socket open while the service restarts its node.
         """
         self._path = path
         self._absolute = os.path.join(os.getcwd(), path) if not os.path.isabs(path) else path
@@ -48,13 +57,15 @@ class SocketFile:
         self._set_rights = set_rights
         self._jobs = jobs
         self._keeps_folder = keeps_folder
+        self._handover = handover or Handover()
         self._own: _FileId | None = None
         self._last_seen: _FileId | None = None
 
     def listen(self) -> sockets.Socket:
         """Return the first listener, which is non-blocking. Raises `OSError`, or whatever `set_rights` raises."""
         self._folder = _file_id(os.path.dirname(self._absolute))
-        listener = self._new_listener()
+        (listener,) = self._handover.listen(self._absolute, lambda: [self._new_listener()])
+        self._own = self._own or _file_id(self._absolute)  # The file of a kept listener.
         self._job = Job(self._jobs, f"the socket {self._path} is gone and cannot be recreated")
         return listener
 
@@ -84,15 +95,16 @@ class SocketFile:
                 log.error("%s: %s", self._job.effect, cause)
             self._job.note_failure(cause)
             return None
+        self._handover.keep(self._absolute, [listener])
         log.warning("the socket %s was gone and has been recreated", self._path)
         self._job.note_success()
         return listener
 
     def close(self) -> None:
-        """Delete the file, unless it now belongs to another program. Call this before closing the listener."""
+        """Delete the file, unless another program or the next server uses it. Call this before closing the listener."""
         self._job.close()
         with suppress(FileNotFoundError, PermissionError):  # The next startup removes a stale socket.
-            if _file_id(self._absolute) == self._own:
+            if _file_id(self._absolute) == self._own and not self._handover.keeps(self._absolute):
                 os.unlink(self._absolute)
 
     def _check_folder(self) -> None:

@@ -92,8 +92,8 @@ AREAS = (
         purpose="Use these names to run a node in your program, or to reach a node from another process.",
         guide="[the guide to embedding](../../python/embed.md)",
         names="""
-            init join Node NodeSettings Service ServiceProcess Roster Worker WorkerServer Client Consistency
-            set_interpreter node.leaders
+            init join Node NodeSettings Service ServiceProcess Roster Standalone Worker WorkerServer Client
+            Consistency set_interpreter node.leaders
         """,
     ),
     Area(
@@ -185,7 +185,7 @@ AREAS = (
         purpose="Use these names to add and remove members, and to manage their certificates.",
         guide="[the guide to members](../../cluster/members.md)",
         names="""
-            node.members node.tokens node.certs rejoin readdress set_firewall bury destroy_host
+            client.cluster node.members node.tokens node.certs rejoin readdress set_firewall bury destroy_host
             request_certificate write_bundle import_bundle
             verify_certificates node.teardown
         """,
@@ -247,6 +247,7 @@ AREAS = (
 """The pages in their order. A test checks that no exported name is missing."""
 PARTS = {
     "NodeSettings": "assembly.node.NodeSettings",
+    "client.cluster": "assembly.remote_cluster.ClusterHost",
     "node.greylist.lists": "mail.greylist.lists.api.GreylistLists",
     "node.greylist.records": "mail.greylist.records.api.Records",
     "node.greylist.correspondents": "mail.greylist.records.correspondents.Correspondents",

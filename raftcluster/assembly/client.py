@@ -9,11 +9,18 @@ from __future__ import annotations
 
 import os
 from functools import partial
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.calls.node_client import ANSWER_SECONDS
 from raftcluster.calls.socket_clients import ControlClient
+from raftcluster.internal.lazy_property import lazy_property
+
+if TYPE_CHECKING:
+    from raftcluster.assembly.remote_cluster import ClusterHost
+
+if TYPE_CHECKING:
+    from raftcluster.assembly.remote_cluster import ClusterHost
 
 
 class Client(RemoteNode):
@@ -44,6 +51,14 @@ class Client(RemoteNode):
             on_unavailable: As for `Worker`.
         """
         super().__init__(ControlClient(path, timeout, self._on_fork), on_unavailable)
+
+    @lazy_property
+    def cluster(self) -> ClusterHost:
+        """The steps by which this host enters and leaves clusters. See `client.cluster`."""
+        from raftcluster.assembly.remote_cluster import CALLS, ClusterHost
+
+        self._client.know(CALLS)
+        return ClusterHost(self._client)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Let another process create a client of the same node."""

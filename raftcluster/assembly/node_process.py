@@ -62,6 +62,7 @@ class NodeProcess:
         self._directory = directory
         self._supervisor = supervisor
         self._is_released = False
+        self._is_told_to_close = False
         try:
             self._start(interpreter.command_with_own_imports(PROGRAM), seed)
         except OSError as error:
@@ -95,6 +96,7 @@ class NodeProcess:
 
     def send(self, kind: process_protocol.Kind, value: object = None) -> None:
         """Send a message to the child. It is harmless if the child has exited, or is released."""
+        self._is_told_to_close |= kind == "close"
         if not self._is_released:
             process_protocol.send(self._orders, kind, value)
 
@@ -167,6 +169,8 @@ class NodeProcess:
             case "again":
                 self.has_obtained_seed = True
             case "started":
+                if self._is_told_to_close:  # The child has started over, and may have missed that.
+                    self.send("close")
                 self.postfix_line = value
                 self.has_started = True
                 self.start_is_over.set()

@@ -7,7 +7,7 @@
     child, to a pipe of its own
         log       a log record
         notify    a state for systemd, which accepts one only from the program's own process
-        started   the node answers; the value is the line for Postfix
+        started   the node answers; the value is the line for Postfix. A child that starts over says it again
         ended     `Service.wait` is over: its error or None, and the `end_reason`
         closed    the last word: the error of the start or of closing or None, and the `end_reason`
 
@@ -77,10 +77,11 @@ def revive_arguments(plain: Mapping[str, Any]) -> dict[str, Any]:
     # Only the child loads the parts of a node.
     from raftcluster.consensus.ports import Bounds, Timing
     from raftcluster.lifecycle.forming.roster import Roster
+    from raftcluster.lifecycle.standalone import Standalone
 
     arguments = dict(plain)
-    for name, kind in (("timing", Timing), ("bounds", Bounds)):
-        if fields := plain.get(name):
+    for name, kind in (("timing", Timing), ("bounds", Bounds), ("standalone", Standalone)):
+        if isinstance(fields := plain.get(name), dict):
             arguments[name] = kind(**fields)
     if fields := plain.get("roster"):
         typed = {

@@ -3,25 +3,44 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, NamedTuple, Unpack
 
 from raftcluster.assembly import defaults
+from raftcluster.assembly.cluster_steps import ClusterSteps
+from raftcluster.assembly.host_directory import HostDirectory
 from raftcluster.assembly.node import Node, NodeSettings, mail_features_needed
 from raftcluster.assembly.operations import join
+from raftcluster.assembly.restarts import NodeRunner, Restarter
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Refusal
+from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.forming.mark import MarkAlarm
+from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.server.service import CoreService
+from raftcluster.server.stoppable import EndReason
+from raftcluster.transport.handover import Handover
 
 if TYPE_CHECKING:
     from raftcluster.mail.policy.extension import PolicyExtension
 
 log = get_logger("raftcluster.forming")
+
+
+class ServiceInternals(NamedTuple):
+    """What a process needs that runs nothing but a service."""
+
+    allow_restarts: Callable[[], None]
+    """Lets the service change its cluster even without `standalone`. Call it before the start."""
+    has_ended: Callable[[], bool]
+    next_process: Callable[[], dict[str, str] | None]
+    """If the process has to start over with its new cluster's hash seed, returns the variables to add."""
 
 
 class Service(CoreService[Node]):
@@ -37,6 +56,8 @@ class Service(CoreService[Node]):
     If the node has just joined, or has given up its vote, entering also waits until the node is a voter. If it still
     has no vote 10 s after it started, the service logs a warning and continues. The servers already answer during this
     wait.
+
+    With `standalone`, `node` is a new object after each change of cluster, so do not keep it or its parts.
     """
 
     @expands_app
@@ -45,6 +66,7 @@ class Service(CoreService[Node]):
         path: str | os.PathLike[str],
         *,
         app: str | None = None,
+        standalone: Standalone | None = None,
         policy: str | None = None,
         deadline: float = defaults.POLICY_SECONDS,
         workers: str | os.PathLike[str] | bool | None = True,
@@ -65,6 +87,8 @@ class Service(CoreService[Node]):
         Args:
             path: The data directory.
             app: The application as "MODULE:NAME", as for `Node.open`.
+            standalone: Let the service create its node, take the steps of `Client.cluster`, and go on alone when the
+                host loses its cluster. It then ends only if it is stopped, fails or is destroyed with its data.
             policy: The address of the policy server, `inet:HOST:PORT` or `unix:/PATH`; None for no server. The server
                 does not authenticate its clients.
             deadline: The time within which the policy server answers, in seconds.
@@ -85,7 +109,7 @@ class Service(CoreService[Node]):
             settings: As for `Node.open`.
 
         Raises:
-            Rejected: An address is malformed.
+            Rejected: An address is malformed, or both `standalone` and `roster` are given.
             Refusal: The `roster` is for a cluster without mail, and another argument needs mail.
         """
         self._needed_features = mail_features_needed(settings)
@@ -95,7 +119,11 @@ class Service(CoreService[Node]):
             parse_listen(policy)
             self._needed_features.append("policy server")
         roster = settings.get("roster")
-        if self._needed_features and roster is not None and not roster.mail:
+        if not isinstance(standalone, Standalone | None):
+            raise invalid("standalone", standalone, "give a raftcluster.Standalone")
+        if standalone is not None and roster is not None:
+            raise invalid("standalone", standalone, "leave it out, because the roster forms the cluster")
+        if self._needed_features and (founding := roster or standalone) is not None and not founding.mail:
             raise Refusal(
                 f"a cluster without mail has no {self._needed_features[0]}",
                 subject=self._needed_features[0],
@@ -105,7 +133,8 @@ class Service(CoreService[Node]):
         self._policy_address = policy
         self._policy_deadline = deadline
         self._extensions = settings.get("extensions", ())
-        self._open = partial(Node.open, path, product=product, ready_seconds=ready_seconds, **settings)
+        self._open: Callable[..., Node] = partial(Node.open, path, product=product, **settings)
+        self._ready_seconds = ready_seconds
         join_as_this_program = partial(
             join,
             machines=settings.get("machines", ()),
@@ -128,12 +157,74 @@ class Service(CoreService[Node]):
             dedicated=dedicated,
             give_up_vote=give_up_vote,
         )
+        self._directory = HostDirectory(self._path.absolute(), standalone, product, **settings)
+        self._may_restart = standalone is not None
+        self._restarter: Restarter | None = None
+
+    def form(self) -> bool:
+        """With a `roster` and an empty directory, wait until this host has founded or joined the cluster.
+
+        Entering a `with` block waits in the same way. While waiting, the service tells systemd that it has started, so
+        that units ordered after it, such as the mail server, are not held up. The control socket and the web server
+        report what the host is waiting for. With `standalone`, the call creates the node if there is none.
+
+        Returns:
+            False if `stop` ended the wait, and otherwise True. Without a `roster`, or if the directory is not empty,
+            the call returns True immediately.
+
+        Raises:
+            Refusal: The directory is another user's, or no node may be created from this directory or this secret.
+        """
+        is_formed = super().form()
+        self._directory.prepare()
+        return is_formed
+
+    def _run_node(self, running: ExitStack) -> None:
+        if not self._may_restart:
+            self._start_node()
+            return
+        self._handover = Handover()
+        runner = NodeRunner(self._handover, lambda: self.node, self._start_node, self._stop_node, self.stop)
+        self._restarter = Restarter(runner, self._directory)
+        self._steps = ClusterSteps(self._restarter)
+        self._restarter.start()
+        running.callback(self._restarter.close)
+
+    def _has_ended(self) -> bool:
+        if self._restarter is not None:
+            if self._restarter.is_running:
+                return False
+            if self._restarter.failure is not None:
+                raise self._restarter.failure
+        return super()._has_ended()
+
+    def _own_end(self) -> EndReason | None:
+        if self._restarter is not None:
+            if self._restarter.is_running:
+                return None
+            if self._restarter.failure is not None:
+                return "failed"
+        return super()._own_end()
+
+    @property
+    def _internals(self) -> ServiceInternals:
+        def allow_restarts() -> None:
+            self._may_restart = True
+
+        return ServiceInternals(
+            allow_restarts,
+            has_ended=lambda: self._own_end() is not None,
+            next_process=lambda: self._restarter.next_process if self._restarter else None,
+        )
 
     def _open_node(self) -> Node:
         extensions = self._extensions
         if self._mark.failure:
             extensions = [*extensions, MarkAlarm(self._mark.failure)]
-        node = self._open(extensions=extensions)
+        ready_seconds = 0 if self._handover.is_restarting else self._ready_seconds
+        node = self._open(extensions=extensions, ready_seconds=ready_seconds)
+        if self._restarter is not None:
+            self._restarter.follow(node)
         if self._roster is not None and self._roster.mail != node.has_mail:
             _warn_about_mail_mismatch(node)
         if node.has_mail:

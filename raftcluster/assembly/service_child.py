@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import logging
 import os
 import signal
@@ -27,7 +28,7 @@ from raftcluster.internal.system.launcher import lock_holder
 from raftcluster.lifecycle import seed_exchange
 from raftcluster.lifecycle.last_failure import noting_failure
 from raftcluster.server.supervisor import Supervisor
-from raftcluster.transport import interpreter
+from raftcluster.transport import handover, interpreter
 
 log = get_logger("raftcluster.service")
 
@@ -37,6 +38,8 @@ _PREDECESSOR_SECONDS: Final = ENDING_SECONDS + 10
 """How long a start waits for the node of a killed program, whose watchdog may be late on a busy host."""
 _LOCK_LOOK_SECONDS: Final = 0.05
 _STANDARD_INPUT: Final = 0
+_START: Final = "_RAFTCLUSTER_START"
+"""The variable in which a child that starts over passes on the parent's first message. That has no roster then."""
 
 Prepare = Callable[[Path, str | None], dict[str, Any]]
 """Prepares the process for the node in a directory, and returns the application as arguments of `Service`."""
@@ -92,12 +95,15 @@ class ServiceChild:
     def __init__(self, prepare: Prepare, fallback_log: logging.Handler) -> None:
         """Connect to the parent. `fallback_log` gets the records that are logged after the parent's end."""
         service_process.is_child = True
+        handover.hide_inherited_listeners()
         self._prepare = prepare
         self._parent = _Parent(int(sys.argv[1]))
         self._orders = open(_STANDARD_INPUT, "rb", buffering=0, closefd=False)  # noqa: SIM115
         self._service: Service | None = None
         self._has_started = False
         self._is_stopped = False
+        self._start: dict[str, Any] | None = json.loads(os.environ.pop(_START, "null"))
+        self._has_started_over = self._start is not None
         self._closing = threading.Event()
         logging.root.addHandler(QueuedHandler(_ParentHandler(self._parent, fallback_log)))
 
@@ -111,12 +117,37 @@ class ServiceChild:
                 self._serve()
             except Exception as failure:  # noqa: BLE001 - The parent raises it.
                 error = failure
-            self._report("closed", error)
+                if self._has_started_over and not self._has_started:  # For the parent, the service had been running.
+                    self._report("ended", error)
+                    error = None
+            variables = None if error is not None else self._next_process()
+            if variables is None:
+                self._report("closed", error)
+        if variables is not None:
+            self._start_over(variables)
+
+    def _next_process(self) -> dict[str, str] | None:
+        """Return the variables with which this process has to start over, or None if it should exit."""
+        if self._service is None or self._closing.is_set():
+            return None
+        return internals(self._service).next_process()
+
+    def _start_over(self, variables: dict[str, str]) -> None:
+        """Go on with the hash seed of the cluster that the node has joined. The pid and the pipes stay."""
+        assert self._start is not None
+        seed = hash_seed.read(self._start["directory"])
+        assert seed is not None
+        signal.alarm(0)
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # The new process has no handlers at first.
+        os.set_inheritable(int(sys.argv[1]), True)
+        hash_seed.start_over(seed, {**os.environ, **variables, _START: json.dumps(self._start)})
 
     def _serve(self) -> None:
-        if not (line := self._orders.readline()):
-            return
-        _, start = process_protocol.parse(line)
+        if self._start is None:
+            if not (line := self._orders.readline()):
+                return
+            _, self._start = process_protocol.parse(line)
+        start: dict[str, Any] = self._start or {}
         log_relay.set_levels(start["levels"])
         run_on_thread("raftcluster-orders", self._follow_orders).add_done_callback(log_error)
         path = Path(start["directory"])
@@ -127,19 +158,18 @@ class ServiceChild:
         self._wait_for_directory(path)
         if self._is_stopped:  # The order came before there was a service.
             service.stop()
-        if start["needs_seed"]:
-            with noting_failure(path):
-                if not service.form():
-                    raise Unavailable("stopped before the cluster was formed", subject=str(path))
-            if not self._is_stopped and (hash_seed.read(path) or seed_exchange.obtain(path)):
-                self._parent.send("again")
-                return
+        if not self._has_started_over and self._needs_other_seed(service, path, has_none=start["needs_seed"]):
+            self._parent.send("again")
+            return
         with service:
             self._has_started = True
             self._parent.send("started", service.postfix_line)
             try:
-                while not self._closing.is_set() and not service.node.closed:
+                while not self._closing.is_set() and not internals(service).has_ended():
                     service.wait()
+                if self._next_process() is not None:
+                    return
+                service.wait(0)  # It raises the node's failure.
                 # A teardown may take long, and must not use up the time that the parent allows for closing.
                 if (teardown := internals(service.node).teardown_thread()) is not None:
                     teardown.join()
@@ -148,6 +178,18 @@ class ServiceChild:
             else:
                 self._report("ended", None)
             self._closing.wait()  # Whatever has ended the wait, a service answers until its `with` block is left.
+
+    def _needs_other_seed(self, service: Service, path: Path, *, has_none: bool) -> bool:
+        """Form the cluster, and return True if the parent should start another child, with the directory's seed."""
+        with noting_failure(path):
+            if not service.form():
+                raise Unavailable("stopped before the cluster was formed", subject=str(path))
+        if self._is_stopped:
+            return False
+        seed = hash_seed.read(path)
+        if has_none:
+            return bool(seed or seed_exchange.obtain(path))
+        return seed is not None and hash_seed.is_outdated(seed)  # An interrupted join has just been completed.
 
     def _report(self, kind: process_protocol.Kind, error: Exception | None) -> None:
         report = {"error": process_protocol.describe_error(error), "reason": self._service and self._service.end_reason}

@@ -26,6 +26,7 @@ from raftcluster.server.supervisor import Supervisor
 if TYPE_CHECKING:
     from raftcluster.consensus.ports import Bounds, Timing
     from raftcluster.lifecycle.forming.roster import Roster
+    from raftcluster.lifecycle.standalone import Standalone
 
 _STOP_LOOK_SECONDS: Final = 0.05
 
@@ -36,6 +37,7 @@ is_child = False
 class ProcessSettings(TypedDict, total=False):
     """The arguments of `Service` that a `ServiceProcess` passes on to its child, for editors and type checkers."""
 
+    standalone: Standalone | None
     policy: str | None
     deadline: float
     workers_group: str | int | None

@@ -73,7 +73,8 @@ class Worker(RemoteNode):
                 `Visits(worker, deadline=0.3)`. Leases, `propose`, `submit`, `query`, `config.register` and greylist
                 checks also keep their own default deadlines.
             patience: How many seconds a call waits for a node that is down before it raises `NotRunning`. This also
-                applies to the calls of a handle. By default, a call waits until its deadline.
+                applies to the calls of a handle. By default, a call waits until its deadline, and up to 30 s longer if
+                the service restarts its node to change its cluster. `patience` also replaces those 30 s.
             on_unavailable: The verdict of a check that nobody decides, because the node is down or has no quorum. By
                 default, the last known value of the greylist setting of that name applies, and mail passes until the
                 node has first been reached. With the setting `local`, a running node still decides by its own table.

@@ -66,7 +66,8 @@ class LastingClient(StreamClient):
         return self._connections[0]
 
     def _connect(self) -> NodeConnection:
-        return NodeConnection(self._socket_path, reconnects=True)
+        restart_seconds = limits.RESTART_SECONDS if self._patience is None else self._patience
+        return NodeConnection(self._socket_path, reconnects=True, restart_seconds=restart_seconds)
 
     def release(self, connection: NodeConnection) -> None:
         """Keep the connection for the next call."""

@@ -19,7 +19,7 @@ from raftcluster.errors import StorageRefusal
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, hand_over
-from raftcluster.internal.system.file_status import exists, is_symlink
+from raftcluster.internal.system.file_status import exists, is_socket, is_symlink
 from raftcluster.lifecycle.backup.offline import KEEPS_DATA as KEEPS_DATA
 from raftcluster.lifecycle.backup.offline import REJOIN, check_finished
 from raftcluster.storage.directory import (
@@ -45,7 +45,7 @@ _HOST_ENTRIES: Final = frozenset(
 )
 """Entries of the data directory that stay in place, because they belong to the host and not to the member.
 
-The event log, the archive, the extensions' folders and an operator's files also stay.
+The event log, the archive, the extensions' folders, the sockets of a service and an operator's files also stay.
 """
 
 
@@ -141,7 +141,8 @@ def staging_folder(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
 def _member_data(folder: Path, staying: Collection[str]) -> list[Path]:
     """Return the entries in `folder` that belong to the member. `staying` lists the extensions' folders."""
     names = node_names(folder).difference(_HOST_ENTRIES, staying)
-    return sorted(folder / name for name in names if not name.startswith(EVENTS))
+    entries = (folder / name for name in names if not name.startswith(EVENTS))
+    return sorted(each for each in entries if not is_socket(each))
 
 
 def _move(entries: Sequence[Path], folder: Path) -> None:

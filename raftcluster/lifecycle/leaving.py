@@ -142,6 +142,11 @@ def read_node(path: Path) -> dict[str, Any]:
     return DataDirectory.look(path).read_node()
 
 
+def last_event(path: Path) -> str:
+    """Return the id of the event with which the node in `path` has last left a cluster, or ""."""
+    return str(read_node(path).get(LEFT, {}).get("event_id", ""))
+
+
 def plan(path: Path) -> list[str]:
     """Return the steps of `leave`, without changing anything."""
     return destruction.leaving_steps(read_node(path))
@@ -174,7 +179,7 @@ def wait_until_left(path: Path, event_id: str) -> None:
     revision = None
     remedy = "run this command again"
     while time.monotonic() - began < teardown_watch.TEARDOWN_SECONDS:
-        if read_node(path).get(LEFT, {}).get("event_id") == event_id and not cleanup.is_leaving(path):
+        if last_event(path) == event_id and not cleanup.is_leaving(path):
             return
         if lock_holder(path):
             seen = time.monotonic()

@@ -39,3 +39,4 @@ class NodeInternals(NamedTuple):
     bury: Callable[..., str]
     teardown_thread: Callable[[], threading.Thread | None]
     verification_steps: Callable[[float], Iterator[str | VerificationReport]]
+    wait_for_merge: Callable[[], object]

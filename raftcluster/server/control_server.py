@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from raftcluster.calls import access
-from raftcluster.calls.call import Right
+from raftcluster.calls.call import Right, SocketCall
 from raftcluster.calls.protocol import CallRequest
 from raftcluster.codec import Value
-from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError
+from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, Refusal
 from raftcluster.internal.private import internals
 from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.node.node_calls import StatusWatch
@@ -22,6 +22,26 @@ from raftcluster.server.client_connection import ClientConnection
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
+
+STEPS: Final = "cluster."
+"""The prefix of the calls that a service executes, and not its node."""
+_ADMITTING: Final = ("members.invite", "certs.export")
+"""The calls that tell another host where to reach this one."""
+
+
+class HostSteps(Protocol):
+    """The part of a service that moves its host between clusters."""
+
+    @property
+    def calls(self) -> Iterable[SocketCall]: ...
+
+    def may_need_restart(self) -> bool:
+        """Return True if `reachable_node` may have to restart the node."""
+        ...
+
+    def reachable_node(self) -> CoreNode:
+        """Open the cluster's port if it is closed, and return the node."""
+        ...
 
 
 class ControlServer(CallServer):
@@ -34,7 +54,11 @@ class ControlServer(CallServer):
     _can_streams_wait = False  # An administrator's watches are long-lived, so excess ones are refused immediately.
 
     def __init__(
-        self, node: CoreNode, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
+        self,
+        node: CoreNode,
+        path: str | os.PathLike[str],
+        extra: Callable[[], Mapping[str, Value]] = dict,
+        steps: HostSteps | None = None,
     ) -> None:
         """Set up the server. The socket is not created until `start` is called.
 
@@ -42,6 +66,7 @@ class ControlServer(CallServer):
             node: The node that executes the calls.
             path: The path of the socket.
             extra: Returns additional keys for `status`, such as the addresses and counters of other sockets.
+            steps: The owner of further calls, if the service changes its cluster by itself.
         """
 
         def status(node: CoreNode) -> Value:
@@ -53,7 +78,25 @@ class ControlServer(CallServer):
         calls = offered_calls(node)
         for name, run in (("status", status), ("status.watch", watch)):
             calls[name] = OfferedCall(replace(calls[name].call, run=run), node)
+        if steps is not None:
+            calls |= {call.name: OfferedCall(call, steps) for call in steps.calls}
+            for name in _ADMITTING if steps.may_need_restart() else ():
+                calls[name] = OfferedCall(replace(calls[name].call, outlasts_node=True), node)
         super().__init__(node, path, calls, "control")
+        self._steps = steps
+
+    def _unknown(self, message: CallRequest) -> RaftclusterError:
+        if self._steps is not None or not message.method.startswith(STEPS):
+            return super()._unknown(message)
+        text = "the program that runs this node does not let it change its cluster"
+        return Refusal(text, subject=message.method[:80], remedy="give its service the argument standalone")
+
+    def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
+        bind = super()._bind
+        work = bind(offered, message, connection)
+        if (steps := self._steps) is None or offered.owner is steps or not offered.call.outlasts_node:
+            return work
+        return lambda **changed: bind(offered._replace(owner=steps.reachable_node()), message, connection)(**changed)
 
     def _facts(self) -> dict[str, Value]:
         """Return the facts about the node, with those for workers, because a `Client` can do all that they can."""
@@ -99,11 +142,12 @@ class GroupServer(ControlServer):
         return self._author(connection)
 
     def _find(self, message: CallRequest) -> OfferedCall:
-        offered = super()._find(message)
-        if not self._may_call(message.method):
-            text = f"the {self._right} group may not call {message.method}"
-            raise MissingPrivilege(text, subject=message.method, remedy="run it with sudo")
-        return offered
+        if not message.method.startswith(STEPS):
+            offered = super()._find(message)
+            if self._may_call(message.method):
+                return offered
+        name = message.method[:80]
+        raise MissingPrivilege(f"the {self._right} group may not call {name}", subject=name, remedy="run it with sudo")
 
     def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
         if isinstance(message.arguments, dict):

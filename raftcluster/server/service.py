@@ -29,12 +29,13 @@ from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.last_failure import forget_failure, note_failure, noting_failure
 from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.call_server import CallServer
-from raftcluster.server.control_server import ControlServer, GroupServer, WaitingServer
+from raftcluster.server.control_server import ControlServer, GroupServer, HostSteps, WaitingServer
 from raftcluster.server.open_files import raise_file_limit
 from raftcluster.server.stoppable import LOOK_SECONDS, EndReason, Stoppable
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.status import NodeStatus, OptionalStatus
+from raftcluster.transport.handover import FormerServer, Handover
 
 if TYPE_CHECKING:
     from raftcluster.server.web.server import WebServer
@@ -88,6 +89,11 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._is_dedicated = dedicated
         self._gives_up_vote = give_up_vote
         self._running = ExitStack()
+        # What runs with the present node, and is closed for a restart.
+        self._node_parts = ExitStack()
+        self._handover = Handover()
+        self._steps: HostSteps | None = None
+        self._call_servers: list[CallServer] = []
         self._worker_server: WorkerServer | None = None
         self._web: WebServer | None = None
         self._is_started = False
@@ -124,8 +130,22 @@ class CoreService[NodeT: CoreNode](Stoppable):
                 raise_file_limit()
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
+            starting.callback(self._stop_node)
+            self._run_node(starting)
+            self._running = starting.pop_all()
+
+    def _run_node(self, running: ExitStack) -> None:
+        """Start the first node. `running` is closed when the service stops, before the node is."""
+        self._start_node()
+
+    def _start_node(self) -> None:
+        """Open the node, and start its servers."""
+        is_restart = self._handover.is_restarting
+        self._call_servers = []
+        with ExitStack() as starting, self._handover.active():
             probes = starting.enter_context(ExitStack())
-            if self._has_formed:  # `/live` has already succeeded, so not answering would now count as a failure.
+            if self._has_formed and not is_restart:
+                # `/live` has already succeeded, so not answering would now count as a failure.
                 self._answer_probes(probes)
             vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
             self.node = self._open_node()
@@ -136,9 +156,12 @@ class CoreService[NodeT: CoreNode](Stoppable):
                     trimmer = malloc.Trimmer()
                     trimmer.start()
                     starting.callback(trimmer.close)
+                if is_restart and self._wait_for_quorum():  # The clients are waiting for a node that can decide.
+                    internals(self.node).wait_for_merge()
                 self._start_servers(starting, probes)
                 for extension in internals(self.node).extensions:
-                    starting.enter_context(extension.serving(self._wait_for_quorum))
+                    starting.enter_context(extension.serving(self._wait_before_listening))
+            self._handover.end_restart()
             # An administrator may stop another member once this service has started, so this node must vote by then.
             internals(self.node).own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
             self._is_started = True
@@ -146,11 +169,17 @@ class CoreService[NodeT: CoreNode](Stoppable):
                 starting.callback(self.node.give_up_vote)
             self._supervisor.notify("READY=1")
             starting.callback(self._notify_stop)
-            self._running = starting.pop_all()
+            self._node_parts = starting.pop_all()
+
+    def _stop_node(self) -> None:
+        """Stop the servers and close the node, if it runs."""
+        with self._node_parts:
+            for server in self._call_servers if self._handover.is_changing else ():
+                server.drain()
 
     def _notify_stop(self) -> None:
-        # A node that leaves its cluster is started again in this process, which systemd would kill after this notice.
-        if not internals(self.node).is_leaving():
+        # A node that changes its cluster is started again in this process, which systemd would kill after this notice.
+        if not internals(self.node).is_leaving() and not self._handover.is_restarting:
             self._supervisor.notify("STOPPING=1")
 
     def __exit__(
@@ -164,23 +193,12 @@ class CoreService[NodeT: CoreNode](Stoppable):
             self._was_stopped = False  # The closed node now says why it has ended, until the next start.
             if (teardown := internals(self.node).teardown_thread()) is not None:
                 teardown.join()  # The program may use the directory as soon as it has left the block.
-            if self._is_started and self.node.failure is None:  # A second start in this process may have left a note.
+            # A second start in this process may have left a note.
+            if self._is_started and self.node.failure is None and self.end_reason != "failed":
                 forget_failure(self._path)
 
     def form(self) -> bool:
-        """With a `roster` and an empty directory, wait until this host has founded or joined the cluster.
-
-        Entering a `with` block waits in the same way. While waiting, the service tells systemd that it has started, so
-        that units ordered after it, such as the mail server, are not held up. The control socket and the web server
-        report what the host is waiting for.
-
-        Returns:
-            False if `stop` ended the wait, and otherwise True. Without a `roster`, or if the directory is not empty,
-            the call returns True immediately.
-
-        Raises:
-            Refusal: The directory is another user's, or no node may be created from this directory or this secret.
-        """
+        """Form the cluster of the roster, if the directory is empty. See `Service.form`."""
         check_may_run_node(self._path)
         fill_closed_streams()  # The servers that answer in the meantime are closed while the node runs.
         if self._roster is None or not is_empty(self._path):
@@ -241,20 +259,22 @@ class CoreService[NodeT: CoreNode](Stoppable):
         The control socket starts first, so that `status` works as early as possible.
         """
 
-        def start(server: CallServer | WebServer) -> None:
+        def start(server: CallServer) -> None:
             server.start()
-            starting.callback(server.close)
+            starting.callback(self._handover.dispose, FormerServer(server.close, server.is_idle, server.retire))
+            self._call_servers.append(server)
 
-        start(ControlServer(self.node, self._path / CONTROL, self._status))
+        start(ControlServer(self.node, self._path / CONTROL, self._status, self._steps))
         for right, group in self._groups.items():
-            # A crash may have left the socket of a group that is no longer configured.
-            group_socket(self._path, right).unlink(missing_ok=True)
-            if group is not None:
+            if group is None:  # A crash may have left the socket of a group that is no longer configured.
+                group_socket(self._path, right).unlink(missing_ok=True)
+            else:
                 start(GroupServer(self.node, self._path, right, group, self._status))
         if self._web_address is not None:
             probes.close()  # This frees the port.
             web = self._make_web_server(self._web_address)
-            start(web)
+            web.start()
+            starting.callback(web.close)
             self._web = web
         if self._workers is not None:
             self._worker_server = WorkerServer(self.node, self._workers, group=self._workers_group)
@@ -269,13 +289,21 @@ class CoreService[NodeT: CoreNode](Stoppable):
     def _whole_status(self) -> NodeStatus:
         return {**self.node.status(), **self._status(), "starting": not self._is_started}
 
-    def _wait_for_quorum(self) -> None:
+    def _wait_before_listening(self) -> None:
+        if not self._handover.is_restarting:  # A restart has already waited.
+            self._wait_for_quorum()
+
+    def _wait_for_quorum(self) -> bool:
+        """Wait up to `READY_SECONDS` for the node to catch up with a quorum, and return whether it has."""
         end = time.monotonic() + READY_SECONDS
         while time.monotonic() < end and self._stop.empty():
+            if self.node.closed or self.node.failure is not None:
+                return False
             with suppress(Unavailable):
                 self.node.wait_ready(LOOK_SECONDS)
-                return
+                return True
         log.warning("no quorum yet: requests are answered without the cluster until there is one")
+        return False
 
     def _status(self) -> OptionalStatus:
         """Return the keys that the servers add to the node's status."""

@@ -15,8 +15,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
+from raftcluster.assembly.client import Client
 from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.assembly.operations import join
+from raftcluster.calls.socket_path import CONTROL
 from raftcluster.consensus.ports import Timing
 from raftcluster.errors import DataVersion, Excluded, OutcomeUnknown, Refusal, Rejected, Removed, Unavailable
 from raftcluster.events.system_log import SystemLog
@@ -28,14 +30,17 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.file_status import exists
+from raftcluster.lifecycle.app import app_arguments
+from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import creation
 from raftcluster.migration import Migration
 from raftcluster.node.surroundings import Surroundings
 from raftcluster.objects import Replicated
+from raftcluster.server.control_server import ControlServer
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.testing.agreement import ReplicasDiffer, differences, exclusions
-from raftcluster.testing.node import ControlledNode, sign_in_process
+from raftcluster.testing.node import ControlledNode, ControlledService, sign_in_process
 from raftcluster.testing.recording import NodeRecorder
 from raftcluster.testing.replay import ClusterReplay, ReplayOutcome
 from raftcluster.transport import sockets
@@ -50,6 +55,7 @@ TESTING_SECONDS: Final = 60.0
 Machine = StateMachine | Migration | Callable[[], StateMachine | Migration]
 
 LOOPBACK: Final = "127.0.0.1"
+NAME: Final = "test"
 REALM: Final = "standalone"
 POLL_SECONDS: Final = 0.01
 JOINERS: Final = limits.JOIN_STREAMS - 1
@@ -79,6 +85,8 @@ class Cluster:
         self,
         size: int = 3,
         *state_machines: Machine,
+        app: str | None = None,
+        standalone: bool = False,
         directory: str | os.PathLike[str] | None = None,
         product: str = PRODUCT,
         mail: bool = True,
@@ -92,6 +100,9 @@ class Cluster:
             size: The number of voters. They are numbered from 0, and named mx0, mx1 and so on.
             *state_machines: The application's state machines or `Migration`s. A class or function is called each time a
                 node starts, whereas an instance is shared by all nodes.
+            app: The application as "MODULE:NAME", as for `Node.open`.
+            standalone: Form no cluster, but run each node as a service with `standalone` would, so that the test can
+                take the steps of `client(n).cluster`. Each cluster is then named `test`, and nothing is replayed.
             directory: The directory for the nodes' data, which is kept afterward. By default, a temporary one is used.
             product: The product's name and version, as for `Node.open`.
             mail: False for a cluster without mail, as for `init`.
@@ -108,11 +119,20 @@ class Cluster:
             raise invalid("size", size, f"begin with the number of nodes, 1 to {limits.VOTERS}: Cluster(3, Limits)")
         if type(observers) is not int or not 0 <= observers <= limits.OBSERVERS:
             raise invalid("observers", observers, f"give their number, 0 to {limits.OBSERVERS}")
+        if standalone and observers:
+            raise invalid("observers", observers, "leave them out, because standalone hosts form no cluster")
         self._first_observer = size
         size += observers
         _check_extensions(settings.get("extensions", ()))
+        if app is not None:
+            named = app_arguments(app)
+            state_machines = (*_factories(app, "machines"), *state_machines)
+            settings["extensions"] = [*_factories(app, "extensions"), *settings.get("extensions", ())]
+            settings.setdefault("features", named.get("features"))
+            product = named.get("product", product) if product == PRODUCT else product
         self._has_mail = mail
-        self._replay = ClusterReplay() if replay else None
+        self._is_standalone = standalone
+        self._replay = ClusterReplay() if replay and not standalone else None  # It follows a single log.
         self._machines: list[Sequence[Machine]] = [(*state_machines, *settings.pop("machines", ()))] * size
         self._settings: dict[str, Any] = {**SETTINGS, **settings, "product": product}
         self._own_settings: dict[int, dict[str, Any]] = {}
@@ -124,6 +144,9 @@ class Cluster:
         self._advanced_ms = 0
         self._workers: dict[int, Worker] = {}
         self._servers: dict[int, WorkerServer] = {}
+        self._clients: dict[int, Client] = {}
+        self._control_servers: dict[int, ControlServer] = {}
+        self._services: dict[int, ControlledService] = {}
         self._undo = ExitStack()
         with closed_on_error(self):
             self._temporary = Path(self._undo.enter_context(tempfile.TemporaryDirectory(prefix="raftcluster-")))
@@ -153,7 +176,7 @@ class Cluster:
         return self._directory / f"node{number}"
 
     def leader(self) -> int:
-        """Return the number of the leader.
+        """Return the number of the leader. If standalone hosts have formed several clusters, it is that of the first.
 
         Raises:
             Unavailable: No majority of the voters is running and connected.
@@ -175,9 +198,23 @@ class Cluster:
 
         self._running(number)
         if number not in self._workers:
-            self._serve_workers(number)
+            if not self._is_standalone:
+                self._serve_workers(number)
             self._workers[number] = self._undo.enter_context(closing(Worker(self._socket(number))))
         return self._workers[number]
+
+    def client(self, number: int) -> Client:
+        """Return a `Client` of the node with this number. Like a worker, it outlasts the node's restarts.
+
+        Raises:
+            Rejected: The node is not running.
+        """
+        self._running(number)
+        if number not in self._clients:
+            if not self._is_standalone:
+                self._serve_control(number)
+            self._clients[number] = self._undo.enter_context(closing(Client(self.path(number))))
+        return self._clients[number]
 
     # ---- faults and time
 
@@ -214,9 +251,10 @@ class Cluster:
         if self._known(number) in self._nodes:
             raise Rejected(f"node {number} is running", subject=f"mx{number}", remedy=f"call stop({number}) first")
         machines = (*state_machines, *settings.pop("machines", ())) or self._machines[number]
-        node = self._open(number, machines=_instances(machines), **settings)
+        self._open(number, machines=_instances(machines), **settings)
         try:
             self._wait_for_majority()
+            node = self._nodes[number]  # A standalone host may have found that it has lost its cluster.
             if node.failure is not None:
                 raise node.failure
         except BaseException:
@@ -265,7 +303,7 @@ class Cluster:
         if type(seconds) not in (int, float) or not 0 <= seconds * 1000 < limits.TIME_MS / 2 - self._advanced_ms:
             raise invalid("seconds", seconds, "give 0 or more, and at most 2,000 years in total")
         self._advanced_ms += math.ceil(seconds * 1000)
-        if (leader := self._wait_for_majority()) is not None:
+        for leader in self._wait_for_leaders():
             self._wait(partial(self._mark, leader), "an entry with the new time")
             self._wait_for_majority()
 
@@ -287,6 +325,7 @@ class Cluster:
         """
         if not exists(self._temporary):  # already closed
             return
+        self._wait(self._are_hosts_settled, "the hosts to restart their nodes")
         for number in self._nodes.keys() - self._healthy().keys():
             self._end(number, ControlledNode.close)
         self.heal()
@@ -299,11 +338,11 @@ class Cluster:
                 excluded.append(error.message)
             except DataVersion, Removed:
                 continue
-        leader = self._wait_for_majority()
+        leaders = self._wait_for_leaders()
         excluded += [each.failure.message for each in self if isinstance(each.failure, Excluded)]
         if excluded:
             raise ReplicasDiffer([*exclusions(map(self.path, range(len(self)))), *excluded])
-        if leader is not None:
+        for leader in leaders:
             report = self._wait(partial(self[leader].verify, deadline=TESTING_SECONDS), "the comparison")
             of_extensions = [
                 machine for extension in internals(self[leader]).extensions for machine in extension.machines
@@ -339,7 +378,7 @@ class Cluster:
 
     def _close_nodes(self) -> None:
         with ExitStack() as ending:
-            for number in self._nodes:
+            for number in list(self._nodes):
                 ending.callback(self._end, number, ControlledNode.close)
 
     # ---- forming
@@ -348,6 +387,12 @@ class Cluster:
         return [sockets.bound(self._undo.enter_context(sockets.reserve(LOOPBACK)))[1] for _ in range(count)]
 
     def _form(self) -> None:
+        if self._is_standalone:
+            for number in range(len(self)):
+                self._found(number)
+                self._open(number)
+            self._wait_for_majority()
+            return
         self._found()
         self._open(0, ready_seconds=TESTING_SECONDS)
         for first in range(1, len(self), JOINERS):
@@ -360,17 +405,17 @@ class Cluster:
             self._wait(self._is_settled, "all nodes to vote")
         self._wait_for_majority()
 
-    def _found(self) -> None:
-        address = (LOOPBACK, self._ports[0])
+    def _found(self, number: int = 0) -> None:
+        address = (LOOPBACK, self._ports[number])
         product = self._settings["product"]
-        sign = self._surroundings(0).sign
+        sign = self._surroundings(number).sign
         creation.init(
-            self.path(0),
-            "mx0",
+            self.path(number),
+            f"mx{number}",
             address,
             address,
             product,
-            cluster="test",
+            cluster=NAME,
             mail=self._has_mail,
             realm=REALM,
             sign=sign,
@@ -417,25 +462,59 @@ class Cluster:
             **self._own_settings.get(number, {}),
             **settings,
         }
+        if self._is_standalone:
+            self._start_service(number, settings)
+            return self._nodes[number]
+        node = self._open_node(number, **settings)
+        if number in self._workers:
+            self._serve_workers(number)
+        if number in self._clients:
+            self._serve_control(number)
+        return node
+
+    def _start_service(self, number: int, settings: dict[str, Any]) -> None:
+        address = (LOOPBACK, self._ports[number])
+        service = ControlledService(
+            self.path(number),
+            partial(self._open_node, number, **settings),
+            standalone=Standalone(cluster=NAME, node=f"mx{number}", listen=address, mail=self._has_mail, realm=REALM),
+            workers=self._socket(number),
+            **settings,
+        )
+        try:
+            self._services[number] = service.__enter__()
+        except BaseException:
+            self._nodes.pop(number, None)
+            raise
+
+    def _open_node(self, number: int, **settings: Any) -> ControlledNode:
         node = ControlledNode(self.path(number), self._surroundings(number), **settings)
         self._nodes[number] = node
         self._numbers[node.id] = number
         for other in self._healthy().values():
             internals(other).mesh.recheck()  # Make the other nodes dial immediately.
-        if number in self._workers:
-            self._serve_workers(number)
         return node
 
     def _end(self, number: int, how: Callable[[ControlledNode], None]) -> None:
         node = self._running(number)
-        del self._nodes[number]
         with ExitStack() as ending:
+            if number in self._services:
+                ending.callback(self._nodes.pop, number)  # Not earlier, because a running step may still open a node.
+                self._services.pop(number).end(how)
+                return
+            del self._nodes[number]
             ending.callback(how, node)
-            if number in self._servers:
-                self._servers.pop(number).close()
+            for servers in (self._servers, self._control_servers):
+                if number in servers:
+                    ending.callback(servers.pop(number).close)
 
     def _socket(self, number: int) -> Path:
         return self._temporary / f"workers{number}.sock"
+
+    def _serve_control(self, number: int) -> None:
+        server = ControlServer(self._nodes[number], self.path(number) / CONTROL)
+        server.start()
+        self._control_servers[number] = server
 
     def _serve_workers(self, number: int) -> None:
         server = WorkerServer(self._nodes[number], self._socket(number))
@@ -499,23 +578,37 @@ class Cluster:
 
         Returns None if no majority is running and connected.
         """
-        (leader,) = self._wait(self._poll_majority, "a majority of the nodes to have a leader")
-        return leader
+        return next(iter(self._wait_for_leaders()), None)
 
-    def _poll_majority(self) -> tuple[int | None] | None:
-        """Poll once for `_wait_for_majority`. Return its result in a 1-tuple, or None to keep waiting."""
+    def _wait_for_leaders(self) -> list[int]:
+        """Like `_wait_for_majority`, for each of the clusters that standalone hosts have formed."""
+        (leaders,) = self._wait(self._poll_leaders, "a majority of the nodes to have a leader")
+        return leaders
+
+    def _poll_leaders(self) -> tuple[list[int]] | None:
+        """Poll once for `_wait_for_leaders`. Return its result in a 1-tuple, or None to keep waiting."""
+        if not self._are_hosts_settled():
+            return None
         healthy = self._healthy()
+        groups: dict[tuple[int, str], list[ControlledNode]] = {}
+        for number, node in sorted(healthy.items(), key=lambda each: (self._sides[each[0]], each[0])):
+            groups.setdefault((self._sides[number], node.cluster_id if self._is_standalone else ""), []).append(node)
+        leaders: list[int] = []
         try:
-            for side in {0, *self._sides.values()}:
-                nodes = [node for number, node in healthy.items() if self._sides[number] == side]
-                if self._is_majority(nodes):
-                    leader = _ready_leader(nodes)
-                    return None if leader is None else (self._numbers[leader],)
+            for nodes in filter(self._is_majority, groups.values()):
+                if (leader := _ready_leader(nodes)) is None:
+                    return None
+                leaders.append(self._numbers[leader])
+                if not self._is_standalone:  # A node that has missed a change of the voters may count another majority.
+                    break
         except Refusal:
             if healthy == self._healthy():
                 raise
             return None  # A node has just stopped permanently and no longer counts.
-        return (None,)
+        return (leaders,)
+
+    def _are_hosts_settled(self) -> bool:
+        return not any(each.is_changing for each in self._services.values())
 
     def _is_majority(self, nodes: Sequence[ControlledNode]) -> bool:
         """Return whether `nodes` include a majority of the voters.
@@ -540,6 +633,16 @@ def _check_extensions(extensions: object) -> None:
                 subject="extensions",
                 remedy=f"give the class, or a function that creates one: extensions=[{kind}]",
             )
+
+
+def _factories(app: str, key: str) -> list[Callable[[], Any]]:
+    """Return a function for each of the application's machines or extensions, so that every node gets new instances."""
+
+    def create(index: int) -> Any:
+        part = app_arguments(app)[key][index]
+        return part() if isinstance(part, type) else part
+
+    return [partial(create, index) for index in range(len(app_arguments(app).get(key, ())))]
 
 
 def _instances(machines: Iterable[Machine]) -> list[StateMachine | Migration]:

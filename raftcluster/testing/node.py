@@ -1,12 +1,13 @@
-"""The node class for test clusters, which can be killed and can report whether it has pending work."""
+"""The node and the service of test clusters, which can be killed and can report whether they have pending work."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftcluster.assembly.node import Node
+from raftcluster.assembly.service import Service
 from raftcluster.consensus.replica import Replica
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.keystore import Keystore
@@ -83,6 +84,28 @@ class ControlledNode(Node):
 
     def _has_reported(self, view: ClusterView) -> bool:
         return view.reported.get(self.id, []) == self._features
+
+
+class ControlledService(Service):
+    """The `Service` of a standalone host, whose nodes a `Cluster` opens."""
+
+    def __init__(self, path: Path, open_node: Callable[..., ControlledNode], **settings: Any) -> None:
+        super().__init__(path, **settings)
+        self._open = open_node
+
+    @property
+    def is_changing(self) -> bool:
+        """True while the host is losing its cluster, or restarting its node."""
+        return self._handover.is_changing
+
+    def end(self, how: Callable[[ControlledNode], None]) -> None:
+        """Let a step finish, and stop the service. Unless `how` is `ControlledNode.close`, it first ends the node."""
+        assert self._restarter is not None
+        self._restarter.close()
+        if how is not ControlledNode.close:
+            assert isinstance(self.node, ControlledNode)
+            how(self.node)
+        self.__exit__(None, None, None)
 
 
 def _position(replica: Replica) -> Position:

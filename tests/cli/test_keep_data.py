@@ -58,9 +58,9 @@ def test_serve_restarts_as_a_cluster_of_one(tmp_path):
         assert "--keep-data would keep it" in run(first.directory, "destroy", "--dry-run").stdout
         assert "cluster of one" in run(first.directory, "destroy", "--keep-data", "--dry-run").stdout
         assert "add --every-node" in run(first.directory, "destroy", "--keep-data", "--confirm", "test").stderr
-        assert "working member" in run(first.directory, *LEAVE).stderr
         report = succeeds(first, *DISMANTLE)
         assert report["missing"] == []
+        assert succeeds(first, *DISMANTLE) == report  # At once, while the other host may still be restarting.
         for node in (first, second):
             wait_until_alone(node)
         assert succeeds(first, *DISMANTLE) == succeeds(first, *LEAVE) == report
@@ -74,9 +74,36 @@ def test_removed_host_goes_on_alone(tmp_path):
         assert second.child.process.wait(SECONDS) == Removed.exit_code
         assert succeeds(second, *LEAVE, "--dry-run")["steps"]
         assert succeeds(second, *LEAVE) == succeeds(second, *LEAVE)
+        assert "restarts" not in run(second.directory, *LEAVE).stdout
         second.start()
         for node in (first, second):
             wait_until_alone(node)
+
+
+@pytest.mark.nightly
+def test_running_host_leaves_and_joins_again_by_token_and_by_files(tmp_path):
+    with ServedCluster(tmp_path, 2) as cluster:
+        first, second = form(cluster)
+        process = second.pid
+
+        def leave():
+            eventually(lambda: second.client.cluster.state() == "member", SECONDS)
+            assert "its node is running" in run(second.directory, *LEAVE).stdout
+            wait_until_alone(second)
+            assert [each.name for each in first.client.members.list()] == [first.name]
+
+        assert "confirm with the name" in run(second.directory, *LEAVE[:-1], "another").stderr
+        leave()
+        token = succeeds(first, "invite", second.name)["token"]
+        done = run(second.directory, "join", "{}:{}".format(*first.place), "--keep-data", given=token)
+        assert "shop/size" in done.stdout, done.stderr
+        assert "runs as a member" in done.stdout
+        leave()
+        succeeds(second, "certs", "request", str(tmp_path / "request"), "--keep-data")
+        exported = succeeds(first, "certs", "export", "--request", str(tmp_path / "request"), str(tmp_path / "bundle"))
+        assert succeeds(second, "certs", "import", str(tmp_path / "bundle"))["root_hash"] == exported["root_hash"]
+        eventually(cluster.settled, SECONDS)
+        assert (second.pid, second.child.alive()) == (process, True)
 
 
 @pytest.mark.nightly

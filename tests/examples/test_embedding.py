@@ -172,6 +172,13 @@ def test_example_tests_in_the_testing_guide_pass(tmp_path: Path, monkeypatch: py
         sys.modules.pop("test_visits", None)
 
 
+@pytest.mark.nightly
+def test_wizard_test_in_the_testing_guide_passes() -> None:
+    names: dict[str, Any] = {}
+    exec(program("testing", "standalone=True"), names)  # noqa: S102 - it is ours
+    names["test_a_host_takes_the_settings_of_the_cluster_that_it_joins"]()
+
+
 def test_queue_of_the_configuration_guide_also_works_on_a_worker(
     raft_cluster: Callable[..., testing.Cluster], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -18,7 +18,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final, TypeGuard
+from typing import Final, NoReturn, TypeGuard
 
 FILE: Final = "certificates/hash-seed"
 """The file with a *record*: the time at which the seed was drawn, and the seed. The lowest record is the oldest."""
@@ -83,6 +83,13 @@ def with_seed(record: bytes, options: Sequence[str], variables: Mapping[str, str
     environment = {name: text for name, text in variables.items() if not (is_ignoring and name.startswith("PYTHON"))}
     kept = [new for old, new in zip(options, heeding, strict=True) if new != "-" or old == "-"]
     return kept, {**environment, _VARIABLE: _text(record)}
+
+
+def start_over(record: bytes, variables: Mapping[str, str]) -> NoReturn:
+    """Replace this process by one with the same command line, the environment `variables`, and the seed of `record`."""
+    program = len(sys.orig_argv) - len(sys.argv)
+    options, environment = with_seed(record, sys.orig_argv[1:program], variables)
+    os.execve(sys.executable, [sys.executable, *options, *sys.orig_argv[program:]], environment)
 
 
 def _text(record: bytes) -> str:

@@ -199,6 +199,7 @@ class StoppedNode(Closing):
         overlay = self.applier.overlay
         machine = ClusterMachine()
         overlay.begin()
+        self.applier.forget_refusals_of_dismantling()
         tables = overlay.view(machine.name, machine.tables)
         audited = audit_trail.read_count(tables)
         kept = {key: row for key in (b"enabled", FORMER_PRODUCT) if (row := tables.get(FACTS, key)) is not None}

@@ -54,7 +54,7 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.changes.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.joining.creation import first_generation
 from raftcluster.membership.joining.join_protocol import request_greeting
-from raftcluster.membership.joining.node_record import LEFT, SUCCEEDS, TWO_HOSTS, has_mail
+from raftcluster.membership.joining.node_record import JOINED_WITH, LEFT, SUCCEEDS, TWO_HOSTS, has_mail
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.state.audit_trail import attributed
@@ -671,7 +671,7 @@ def _execute(
     about = {**node, "cluster_id": facts.cluster_id, "cluster": facts.name, "founder": me}
     if left:
         about[LEFT] = {"event_id": left, "members": removed}
-        for field_name in ("recovered_from", "restored_from", TWO_HOSTS):
+        for field_name in ("recovered_from", "restored_from", JOINED_WITH, TWO_HOSTS):
             about.pop(field_name, None)
         for file in (STATEMENT, REMOVED):
             (directory.path / file).unlink(missing_ok=True)

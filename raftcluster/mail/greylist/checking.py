@@ -214,8 +214,8 @@ class GreylistChecks(ABC):
                 await in_thread(self._submit, sheet.put, mails, deadline, "all", None)
             else:
                 self._submit(sheet.put, mails, deadline, "all", None)
-            answers.expect(future, end - time.monotonic())
-            await future
+            while not future.done() and (left := max(end, self._postponed_until()) - time.monotonic()) > 0:
+                await asyncio.wait([future], timeout=left)
         except asyncio.CancelledError:
             awaited.abandon(partial(self._finish, sheet))
             raise
@@ -259,6 +259,10 @@ class GreylistChecks(ABC):
     @abstractmethod
     def _answer_seconds(self, deadline: float) -> float:
         """Return how long a caller waits for the answers of `_submit`. Raises `Rejected` for an invalid deadline."""
+
+    def _postponed_until(self) -> float:
+        """Return the monotonic time until which an answer may come later than that, because the node restarts."""
+        return 0.0
 
     @abstractmethod
     def _overdue(self, mail: Mail) -> Verdict:
@@ -308,7 +312,14 @@ class GreylistChecks(ABC):
         return sheet.verdicts(self._overdue, self._record)
 
     def _group_steps(self) -> GroupSteps:
-        return GroupSteps(self._submit_group, self._may_block, self._answer_seconds, self._overdue, self._record)
+        return GroupSteps(
+            self._submit_group,
+            self._may_block,
+            self._answer_seconds,
+            self._overdue,
+            self._record,
+            self._postponed_until,
+        )
 
     def _submit_group(self, on_answers: OnAnswers, mails: list[Mail], deadline: float) -> None:
         self._submit(on_answers, mails, deadline, "single" if len(mails) == 1 else "each", None)

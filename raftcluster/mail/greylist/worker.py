@@ -162,6 +162,9 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
             check_deadline(deadline)
         return max(deadline, 0.0) + GRACE_SECONDS
 
+    def _postponed_until(self) -> float:
+        return self._latest_connection.postponed_until + GRACE_SECONDS
+
     def _overdue(self, mail: Mail) -> Verdict:
         # An answer is missing only while the connection's thread is blocked, which counts the check later.
         connection = self._latest_connection

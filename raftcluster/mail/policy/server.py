@@ -22,6 +22,9 @@ repeated request gets the same verdict and counts once.
    up to `RESERVE_SHARE` of it.
 5. For `CALM_SECONDS` after a check was overdue, `admission` limits the number of concurrent checks that need the
    cluster, and each check is a batch of its own.
+6. While the service changes its cluster (see `transport.handover`), a request that the node cannot decide gets no
+   answer, and no connection is accepted. Connections end only once the next node answers, because Postfix makes two
+   attempts, and waits for its whole timeout in each.
 """
 
 from __future__ import annotations
@@ -68,6 +71,7 @@ from raftcluster.mail.policy.protocol import (
     unavailable_action,
 )
 from raftcluster.transport import sockets
+from raftcluster.transport.handover import Handover
 from raftcluster.transport.socket_file import SocketFile
 
 POLICY_IDLE_SECONDS: Final = 600.0
@@ -163,6 +167,7 @@ class PolicyServer:
         self._problems = QuietLog(log)
         self._jobs = Supervision.current().jobs
         self._file: SocketFile | None = None
+        self._handover = Handover.current()
         self._job = Job(self._jobs, "checks from Postfix are not being decided", probe=self._probe)
         self._has_seen_rcpt = False
         # The SMTP state of the first request that arrived before any request at RCPT.
@@ -205,9 +210,12 @@ class PolicyServer:
         """Open the listening sockets, and register their cleanup with `opened`. Raises `OSError`."""
         host, port = self._address
         if port is not None:
-            return [opened.enter_context(each) for each in open_listeners(host, port, self._limit)]
+            listeners = self._handover.listen(self._listen, partial(open_listeners, host, port, self._limit))
+            return [opened.enter_context(each) for each in listeners]
         # Access is controlled by the directory, such as Postfix's `private`.
-        self._file = SocketFile(host, self._limit, lambda path: os.chmod(path, 0o666), self._jobs)
+        self._file = SocketFile(
+            host, self._limit, lambda path: os.chmod(path, 0o666), self._jobs, handover=self._handover
+        )
         listener = opened.enter_context(self._file.listen())
         opened.callback(self._file.close)
         return [listener]
@@ -401,11 +409,17 @@ class PolicyServer:
         waiting, counts, connections, answered = batch.waiting, self._counts, self._connections, self._answered
         earlier = len(answered)
         knows_settings = self._intake.knows_settings
+        postpones = self._handover.postpones()
         for place, answer in zip(places, answers, strict=True):
             if place not in waiting:
                 continue
             connection, mail = waiting.pop(place)
             if connection not in connections:
+                continue
+            if postpones and _is_fallback(answer):
+                self._poller.pause_accepting()
+                self._handover.keep_waiting(connection.socket)
+                self._poller.disconnect(connection, None)
                 continue
             if answer is WITHOUT_SETTINGS or not (knows_settings or isinstance(answer, Verdict | Rejected)):
                 self.warn("degraded", "the node does not know the settings yet; Postfix takes its default action")
@@ -469,13 +483,16 @@ class PolicyServer:
         if self._file is not None and (listener := self._file.renew()) is not None:
             self._poller.replace_listeners(listener)
         self._poller.close_silent(now)
-        self._poller.resume_accepting()
+        if not self._handover.postpones():
+            self._poller.resume_accepting()
 
     def _shut_down(self) -> None:
         if self._file is not None:
             self._file.close()
         self._poller.stop_listening()
         for connection in list(self._connections):
+            if self._handover.is_changing:
+                self._handover.keep_waiting(connection.socket)
             if connection.is_checking:
                 connection.has_eof = True
                 self._poller.update(connection)
@@ -484,6 +501,11 @@ class PolicyServer:
         end = time.monotonic() + self._deadline
         while self._connections and time.monotonic() < end:
             self._step(end)
+
+
+def _is_fallback(answer: Verdict | RaftclusterError | None) -> bool:
+    """Return True if the cluster has not decided a valid request."""
+    return answer.degraded if isinstance(answer, Verdict) else not isinstance(answer, Rejected)
 
 
 def parse_listen(listen: str) -> tuple[str, int | None]:

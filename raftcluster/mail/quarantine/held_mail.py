@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster import codec
+from raftcluster.errors import TryAgain
 from raftcluster.extension import NodeContext
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.private import internals
@@ -47,10 +48,12 @@ from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from raftcluster.mail.quarantine.uploads import Uploads
 from raftcluster.status import OptionalStatus
 from raftcluster.transport import sockets
+from raftcluster.transport.handover import Handover
 from raftcluster.transport.ports import Address
 
 QUARANTINE_CAPTURE_SECONDS: Final = 10.0
 """Timeout for a capture. Long enough to outlast an election, because Postfix would only retry after five minutes."""
+_REMOVAL_POLL_SECONDS: Final = 0.25
 
 
 KEY: Final = b"raftcluster serve --quarantine: no secret"
@@ -89,6 +92,7 @@ class HeldMail:
                 "release", sockets.text(release), "give Postfix's port for released mail, not the quarantine's"
             )
         self._host = context.host
+        self._handover = Handover.current()
         self._node = context.node
         self.store = MessageStore(folder, size)
         self.unacknowledged = Unacknowledged(self.store)
@@ -123,7 +127,8 @@ class HeldMail:
     def hand_over(self) -> None:
         """Stop receiving, and give the members a moment to fetch the messages that only this host has."""
         self.receiver.close()
-        self._only_copies.hand_over()
+        if not self._handover.is_node_ending():  # Otherwise no member can fetch any more, and mail is waiting.
+            self._only_copies.hand_over()
 
     def delivery_for(self, host: str) -> Deliver:
         """Return the function that delivers a message which the host of this name has held."""
@@ -146,6 +151,20 @@ class HeldMail:
         Raises the errors of `MessageStore.put`, `Quarantine.capture` and `SecondCopy.make`.
         """
         end = time.monotonic() + deadline
+        while True:
+            # The cluster would refuse the capture, or be gone before it has said so.
+            if self._handover.postpones() and self._handover.is_node_ending():
+                raise TryAgain("this host is leaving its cluster", subject=self._host.name, remedy="try again later")
+            try:
+                return self._hold(envelope, message, reason, client, end)
+            except TryAgain as error:
+                # A host that is about to be removed may hold nothing. Once that is decided, its next node takes over.
+                is_paused = error.subject == self._host.name and self._handover.survives_removal
+                if not is_paused or time.monotonic() + 2 * _REMOVAL_POLL_SECONDS > end:
+                    raise
+            time.sleep(_REMOVAL_POLL_SECONDS)
+
+    def _hold(self, envelope: Envelope, message: bytes | bytearray, reason: str, client: str | None, end: float) -> str:
         digest = hashlib.sha256(message).digest()
         headers = read_headers(bytes(message[:QUARANTINE_HEADER_BYTES]), "subject", "message-id", "received")
         first = {name.lower(): value for name, value in reversed(headers)}

@@ -1,6 +1,7 @@
 """The LMTP server to which Postfix routes marked mail. `lmtp` speaks the protocol.
 
-The server runs on its own thread, and uses a thread pool to store the messages.
+The server runs on its own thread, and uses a thread pool to store the messages. If the service restarts its node, the
+server keeps its connections, and passes their messages to the next node (see `transport.handover`).
 """
 
 from __future__ import annotations
@@ -8,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.errors import Refusal, Rejected
+from raftcluster.errors import Refusal, Rejected, Removed, Unavailable
 from raftcluster.internal.concurrency.jobs import Job, JobFailed
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
 from raftcluster.internal.concurrency.threads import ThreadPool
@@ -21,14 +23,57 @@ from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import watch_loop
+from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import BUSY, Hold, Intake
 from raftcluster.transport import sockets
+from raftcluster.transport.handover import FormerServer, Handover
 from raftcluster.transport.ports import Address
 
 log = get_logger("raftcluster.quarantine")
 
 _HOLDING_THREADS: Final = 8
 """Maximum number of received messages that are stored concurrently."""
+_RETRY_SECONDS: Final = 0.1
+_DRAIN_SECONDS: Final = 0.5
+
+
+class _HoldRelay:
+    """Passes each message to the node that is running, and waits for the next one if it has to. Thread-safe."""
+
+    def __init__(self, handover: Handover) -> None:
+        self._handover = handover
+        self._changed = threading.Condition()
+        self._hold: Hold | None = None
+        self._running = 0
+
+    def connect(self, hold: Hold | None) -> None:
+        """Wait for the messages that the former node is storing, and pass the others to `hold` from now on."""
+        with self._changed:
+            self._hold = None
+            self._changed.wait_for(lambda: not self._running)
+            self._hold = hold
+
+    def __call__(self, envelope: Envelope, message: bytearray) -> str:
+        while True:
+            was_postponing = self._handover.postpones()
+            try:
+                return self._try_once(envelope, message)
+            except Unavailable, Removed:
+                if not (was_postponing or self._handover.postpones()):
+                    raise
+            time.sleep(_RETRY_SECONDS)
+
+    def _try_once(self, envelope: Envelope, message: bytearray) -> str:
+        with self._changed:
+            if (hold := self._hold) is None:
+                raise Unavailable("the node is not running", subject="quarantine")
+            self._running += 1
+        try:
+            return hold(envelope, message)
+        finally:
+            with self._changed:
+                self._running -= 1
+                self._changed.notify_all()
 
 
 class LmtpReceiver:
@@ -52,8 +97,15 @@ class LmtpReceiver:
         self._probe_holding = probe
         self._closing = threading.Lock()
         self._intake = Intake(folder, self._job)
-        self._listener = None if address is None else _listen_on_loopback(address)
+        self._handover = Handover.current()
+        self._listener: sockets.Socket | None = None
+        if address is not None:
+            (self._listener,) = self._handover.listen(sockets.text(address), lambda: [_listen_on_loopback(address)])
         self._hold = hold
+        self._relay = self._handover.shared("lmtp", partial(_HoldRelay, self._handover))
+        self._connections: dict[Any, None] = {}
+        self._server: asyncio.Server | None = None
+        self._is_closed = False
         self.address = self._listener and sockets.bound(self._listener)
         self._loop = asyncio.SelectorEventLoop()
         self._stop = asyncio.Event()
@@ -65,27 +117,46 @@ class LmtpReceiver:
 
     def start(self) -> None:
         """Start accepting messages."""
+        self._relay.connect(self._hold)
         self._thread.start()
 
     def close(self) -> None:
-        """Close all connections, and wait for the captures in progress.
+        """Wait for the captures in progress, and close all connections, unless they can wait for the next node.
 
         Idempotent and thread-safe.
         """
         with self._closing:
-            if not self._loop.is_closed():
-                self._loop.call_soon_threadsafe(self._stop.set)
-                if self._thread.is_alive():
-                    self._thread.join()
-                self._loop.close()
-                if self._listener is not None:
-                    self._listener.close()
-                self._job.close()
+            if self._is_closed:
+                return
+            self._is_closed = True
+            if not (self._handover.is_changing and self._thread.is_alive()):
+                self._shut_down()
+                return
+            self._loop.call_soon_threadsafe(self._stop_accepting)
+            # A service that starts over in a new process loses its connections, so let the open ones finish.
+            end = time.monotonic() + _DRAIN_SECONDS
+            while self._connections and not self._handover.is_node_ending() and time.monotonic() < end:
+                time.sleep(_DRAIN_SECONDS / 50)
+            self._relay.connect(None)
+            self._handover.dispose(FormerServer(self._shut_down, is_idle=lambda: not self._connections))
+
+    def _shut_down(self) -> None:
+        self._loop.call_soon_threadsafe(self._stop.set)
+        if self._thread.is_alive():
+            self._thread.join()
+        self._loop.close()
+        if self._listener is not None:
+            self._listener.close()
+        self._job.close()
 
     def _probe(self) -> None:
         if self._intake.is_busy():
             raise JobFailed(BUSY)
         self._probe_holding()
+
+    def _stop_accepting(self) -> None:
+        if self._server is not None:
+            self._server.close()
 
     def _run(self) -> None:
         self._loop.run_until_complete(self._serve())
@@ -94,16 +165,13 @@ class LmtpReceiver:
         intake = self._intake
         deferrals = QuietLog(log)
         threads = ThreadPool(_HOLDING_THREADS, "raftcluster-holding")
-        connections: dict[Any, None] = {}
-        server = None
         if self._connection_class is not None and self._listener is not None:
-            shared = (self._hold, intake, deferrals, threads, self._job, self._loop, connections)
-            server = await self._loop.create_server(partial(self._connection_class, *shared), sock=self._listener)
+            shared = (self._relay, intake, deferrals, threads, self._job, self._loop, self._connections)
+            self._server = await self._loop.create_server(partial(self._connection_class, *shared), sock=self._listener)
         loop_watch = self._loop.create_task(watch_loop(self._job))
         await self._stop.wait()
         loop_watch.cancel()
-        if server is not None:
-            server.close()
+        self._stop_accepting()
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             await asyncio.sleep(0)  # Canceling a connection's task closes it, but only once the task has started.
             for task in tasks:

@@ -6,10 +6,16 @@ from pathlib import Path
 
 from raftcluster.codec import Value
 from raftcluster.internal.system.directory_owner import as_reader
+from raftcluster.membership.joining.join import read_bundle
 from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import certificate_hash
+
+
+def read_exported(folder: Path) -> Value:
+    """Return the result of `certs.export` that `write_bundle` has written to `folder`."""
+    return read_bundle(folder).message()
 
 
 def exported_root_hash(bundle: Value) -> str:

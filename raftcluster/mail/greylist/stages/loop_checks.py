@@ -39,6 +39,8 @@ class GroupSteps(NamedTuple):
     """Returns the verdict of a mail whose answer has not arrived in that time."""
     record: Callable[[Sequence[Mail], Sequence[Answer]], None]
     """Logs and counts the final answers."""
+    postponed_until: Callable[[], float]
+    """Returns the `time.monotonic` value before which no group is overdue."""
 
 
 class _Group:
@@ -161,7 +163,7 @@ class LoopChecks:
         self._is_watching = bool(self._ends)
         if self._is_watching:
             self.loop.call_later(WATCH_SECONDS, self._watch, context=Context())
-        for group in [each for each, end in self._ends.items() if end < now]:
+        for group in [each for each, end in self._ends.items() if end < now and each.steps.postponed_until() < now]:
             del self._ends[group]
             unanswered = group.unanswered.copy()
             group.put(list(unanswered), list(map(group.steps.overdue, unanswered.values())))

@@ -1,0 +1,331 @@
+"""The service's side of `Client.cluster`: the steps by which a running host enters and leaves clusters.
+
+`remote_cluster` documents the steps. Whatever can be refused is refused while the node still runs, so that a mistyped
+invitation does not hold up any mail.
+"""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from raftcluster.assembly.node import Node
+from raftcluster.assembly.remote_cluster import CALLS, HostState
+from raftcluster.assembly.restarts import Restarter, read_own_view
+from raftcluster.codec import Value
+from raftcluster.errors import (
+    Incomplete,
+    InProgress,
+    OutcomeUnknown,
+    RaftclusterError,
+    Rejected,
+    Removed,
+    TryAgain,
+    Unavailable,
+)
+from raftcluster.internal.arguments import invalid, to_address
+from raftcluster.internal.private import internals
+from raftcluster.internal.records import plain
+from raftcluster.internal.system.file_status import exists
+from raftcluster.lifecycle import exchange
+from raftcluster.lifecycle.destruction import QUORUM_SECONDS, check_confirmed
+from raftcluster.lifecycle.progress_log import log_progress
+from raftcluster.lifecycle.teardown_watch import TEARDOWN_SECONDS, unreached_error
+from raftcluster.membership.api import MEMBER_CHANGE_TIMEOUT, check_note
+from raftcluster.membership.joining import join as joining
+from raftcluster.membership.joining.node_record import JOINED_WITH, LEFT
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.teardown.destruction import DESTROY_TIMEOUT
+from raftcluster.membership.trust.manifests import is_endorsed
+from raftcluster.storage.directory import refusals
+from raftcluster.transport.certificates import Token
+
+_HOST_OPTIONS: Final = frozenset(["node", "listen", "advertise", "firewall", "realm", "arbiter"])
+"""The arguments of `join` that the command line may give in place of the service's."""
+_READ_SECONDS: Final = 2.0
+"""How long a host waits for its quorum before it counts as cut off."""
+_RETRY_SECONDS: Final = 0.2
+
+
+class ClusterSteps:
+    """Executes the calls of `remote_cluster.CALLS`, on the threads of the control socket."""
+
+    calls = CALLS
+
+    def __init__(self, restarter: Restarter) -> None:
+        self._restarter = restarter
+        self._directory = restarter.directory
+
+    @property
+    def _node(self) -> Node:
+        return self._restarter.node
+
+    def state(self) -> HostState:
+        """Implement `ClusterHost.state`."""
+        node = self._node
+        view, _ = read_own_view(node)
+        if view.destruction is not None or view.removing == node.id:
+            return "leaving"
+        if self._is_alone(view):
+            return "standalone"
+        try:
+            view = node.query("cluster", ClusterView.read, consistency="linearizable", deadline=_READ_SECONDS)
+        except Unavailable:
+            is_catching_up = node.id not in view.members and internals(node).mesh.links()
+            return "joining" if is_catching_up else "cut-off"
+        me = view.members.get(node.id)
+        return "joining" if me is None or me.role == "learner" else "member"
+
+    def _is_alone(self, view: ClusterView) -> bool:
+        return view.live().keys() == {self._node.id}
+
+    # ---- Admitting other hosts
+
+    def may_need_restart(self) -> bool:
+        """Return True if `reachable_node` may have to restart the node."""
+        return self._directory.can_close_port
+
+    def reachable_node(self) -> Node:
+        """Open the cluster's port if it is closed, and return the node."""
+        return self._restarter.take(self._open_port)
+
+    def _open_port(self) -> Node:
+        self._restarter.keep_port_open()
+        if self._directory.is_port_closed():
+            self._restarter.restart(partial(self._directory.set_port, is_open=True))
+        node = self._node
+        address = tuple(internals(node).facts["advertise"])
+
+        def is_recorded() -> bool:
+            me = node.members.get(node.id)
+            return (me.host, me.port) == address
+
+        if internals(node).facts.get("announce") and not self._restarter.wait_until(is_recorded, QUORUM_SECONDS):
+            raise Unavailable("this host's new address is not recorded yet", subject=node.name, remedy="try again")
+        return node
+
+    # ---- Joining
+
+    def join(
+        self, *, invitation: str, dry_run: bool = False, reason: str = "", options: Mapping[str, Any] | None = None
+    ) -> Value:
+        """Implement `ClusterHost.join`. Return the result as "joined", and the texts of its progress as "notes"."""
+        address, token = _parse_invitation(invitation)
+        notes = _Notes()
+        member = self._new_member(options)
+        join = partial(self._directory.join, member, address=address, token=token, reason=reason, progress=notes.add)
+
+        def step() -> joining.Joined:
+            if token.id in internals(self._node).facts.get(JOINED_WITH, ()):
+                return join()  # It only returns the earlier result.
+            self._check_alone()
+            # An interrupted join may have used the token, with which only that join can go on.
+            if not self._has_begun_to_join():
+                join(dry_run=True, progress=lambda text: None)
+            return self._restarter.restart(join)
+
+        if dry_run:
+            self._check_alone()
+            return notes.with_result(join(dry_run=True))
+        return notes.with_result(self._restarter.take(step))
+
+    def request_certificate(self, *, options: Mapping[str, Any] | None = None) -> Value:
+        """Implement `ClusterHost.request_certificate`. Return the content of the file as "request", and "notes"."""
+        notes = _Notes()
+
+        def step() -> Value:
+            self._check_alone()
+            with refusals(Path(tempfile.gettempdir())), tempfile.TemporaryDirectory() as folder:
+                file = Path(folder, "request")
+                made = self._directory.request_certificate(self._new_member(options), file, notes.add)
+                return {"request": file.read_bytes(), "node_id": made.node_id, "name": made.name, "notes": notes.texts}
+
+        return self._restarter.take(step)
+
+    def import_bundle(self, *, bundle: Value) -> Value:
+        """Implement `ClusterHost.import_bundle` for the content of a bundle. The result is as for `join`."""
+        notes = _Notes()
+
+        def step() -> joining.Joined:
+            with refusals(Path(tempfile.gettempdir())), tempfile.TemporaryDirectory() as folder:
+                joining.write_bundle(folder, bundle)
+                parsed = joining.read_bundle(folder)
+                joined = joining.imported_earlier(self._directory.path, parsed)
+                if joined is not None and joined.cluster_id == parsed.facts.cluster_id:
+                    return joined
+                self._check_alone()
+                if joined is not None or not self._has_begun_to_join():
+                    text = "these certificates answer no open request of this host"
+                    raise rejected("wrong-bundle", text, subject=self._node.name, remedy="make a new request")
+                return self._restarter.restart(partial(self._directory.import_bundle, folder, notes.add))
+
+        return notes.with_result(self._restarter.take(step))
+
+    def _new_member(self, options: Mapping[str, Any] | None) -> dict[str, Any]:
+        if not isinstance(options, dict | None) or not _HOST_OPTIONS.issuperset(options or ()):
+            raise invalid("options", options, f"give any of {', '.join(sorted(_HOST_OPTIONS))}")
+        return self._directory.new_member(options or {})
+
+    def _has_begun_to_join(self) -> bool:
+        parts = internals(self._node)
+        return exists(exchange.staging_folder(parts.directory, parts.facts))
+
+    def _check_alone(self) -> None:
+        view, _ = read_own_view(self._node)
+        if not self._is_alone(view):
+            name = self._node.name
+            raise rejected("has-members", f"{name} is already in a cluster", subject=name, remedy="leave it first")
+
+    # ---- Leaving
+
+    def dismantle(self, *, confirm: str, reason: str = "", author: str = "") -> None:
+        """Implement `ClusterHost.dismantle`."""
+        event_id = self._commit_dismantling(confirm, reason, author)
+
+        def has_restarted() -> bool:
+            left = internals(self._node).facts.get(LEFT, {})
+            return left.get("event_id") == event_id and not self._restarter.handover.is_restarting
+
+        if not self._restarter.wait_until(has_restarted, TEARDOWN_SECONDS):
+            text = "the dismantling is committed, but this host has not left yet"
+            raise InProgress(text, subject=confirm, remedy="repeat the step")
+        if missing := self._directory.uninformed_hosts():
+            raise unreached_error(missing, event_id)
+
+    def _commit_dismantling(self, confirm: str, reason: str, author: str) -> str:
+        try:
+            return self._node.destroy(confirm, every_node=True, keep_data=True, reason=reason, author=author)
+        except Incomplete as error:  # The silent members may still confirm.
+            return error.subject
+
+    def leave(self, *, confirm: str = "", reason: str = "", author: str = "") -> None:
+        """Implement `ClusterHost.leave`."""
+        check_note(author, reason)
+        self._restarter.take(partial(self._leave, confirm, reason, author))
+
+    def _leave(self, confirm: str, reason: str, author: str) -> None:
+        node = self._node
+        if confirm:
+            check_confirmed(internals(node).facts, confirm)
+        with suppress(Unavailable, Removed):  # The node has just lost its cluster.
+            view, _ = read_own_view(node)
+            if self._is_alone(view) and view.destruction is None:
+                self._turn_others_away(is_confirmed=bool(confirm), reason=reason, author=author)
+                return
+        handover = self._restarter.handover
+        survived_removal = handover.survives_removal
+        handover.survives_removal = True
+        try:
+            try:
+                self._tell_cluster(is_confirmed=bool(confirm), reason=reason, author=author)
+            except (Unavailable, OutcomeUnknown, InProgress, Rejected, Removed) as error:
+                if not self._has_stopped():
+                    self._overrule(error, is_confirmed=bool(confirm))
+            self._restarter.restart(partial(self._directory.go_on_alone, reason, author))
+        finally:
+            handover.survives_removal = survived_removal
+
+    def _has_stopped(self) -> bool:
+        return self._node.closed or isinstance(self._node.failure, Removed)
+
+    def _overrule(self, obstacle: RaftclusterError, *, is_confirmed: bool) -> None:
+        """Raise an error unless this host may leave although its cluster has not let it go."""
+        node = self._node
+        view, _ = read_own_view(node)
+        if view.destruction is not None and is_endorsed(view.chain_voters(), view.destruction.signatures):
+            # It ends without any other host, and a division of the held mail that is cut short leaves duplicates.
+            raise InProgress("the cluster is still ending", subject=node.name, remedy="repeat the step") from obstacle
+        if not is_confirmed:
+            cluster = internals(node).facts["cluster"]
+            text = (
+                f"cluster {cluster} cannot let {node.name} go now: {obstacle.message}. If the host leaves anyway, "
+                "there are two separate clusters, which may both have the same held messages and jobs"
+            )
+            remedy = "to leave anyway, confirm with the name of the cluster"
+            raise rejected("not-confirmed", text, subject=cluster, remedy=remedy) from obstacle
+        log_progress(f"warning: this host leaves without the consent of its cluster: {obstacle.message}")
+
+    def _tell_cluster(self, *, is_confirmed: bool, reason: str, author: str) -> None:
+        """Have the cluster let this host go. An election, or another change of the members, is waited out."""
+        began = time.monotonic()
+        while not self._has_stopped():
+            try:
+                self._ask_to_go(is_confirmed=is_confirmed, reason=reason, author=author)
+                return
+            except Unavailable as error:
+                is_busy = error.code in ("change-under-way", "generation-under-way")
+                if time.monotonic() - began > (MEMBER_CHANGE_TIMEOUT if is_busy else QUORUM_SECONDS):
+                    raise
+            time.sleep(_RETRY_SECONDS)
+
+    def _ask_to_go(self, *, is_confirmed: bool, reason: str, author: str) -> None:
+        node = self._node
+        view, _ = read_own_view(node)
+        if view.destruction is None:
+            view = node.query("cluster", ClusterView.read, consistency="linearizable", deadline=_READ_SECONDS)
+        if view.destruction is None:
+            voters = internals(node).replication.runtime.call(lambda replica: replica.journal.voters())
+            if voters != {node.id} or len(view.live()) > 2:
+                self._remove_this_host(is_confirmed=is_confirmed, reason=reason, author=author)
+                self._restarter.wait_until(self._has_stopped, QUORUM_SECONDS)  # It is out, even if it is not told.
+                return
+            # The partner has no vote, so the cluster ends with this host. Its tombstone tells the partner.
+            self._commit_dismantling(internals(node).facts["cluster"], reason, author)
+        if not self._restarter.wait_until(self._has_stopped, DESTROY_TIMEOUT):
+            raise InProgress("too few voters have signed the end of the cluster", subject=node.name)
+
+    def _remove_this_host(self, *, is_confirmed: bool, reason: str, author: str) -> None:
+        remove = partial(self._node.members.remove, self._node.id, reason=reason, author=author)
+        try:
+            remove()
+        except TryAgain as error:
+            if error.code != "only-there" or not is_confirmed:
+                raise
+            remove(force=True)  # The host keeps all its held messages.
+
+    def _turn_others_away(self, *, is_confirmed: bool, reason: str, author: str) -> None:
+        """Revoke the invitations of a host that is alone, and close its port unless former members may need it."""
+        view, invitations = read_own_view(self._node)
+        for each in invitations:
+            self._node.tokens.revoke(each.token_id, reason=reason, author=author)
+        has_had_others = len(view.members) > 1
+        if not is_confirmed and (has_had_others or self._directory.uninformed_hosts()):
+            return
+
+        def close_port() -> None:
+            if has_had_others:
+                self._directory.go_on_alone(reason, author)
+            self._directory.set_port(is_open=False)
+
+        if self._directory.can_close_port and not self._directory.is_port_closed():
+            self._restarter.restart(close_port)
+
+
+class _Notes:
+    """Collects the texts of an operation's progress for the command line, and logs them."""
+
+    def __init__(self) -> None:
+        self.texts: list[Value] = []
+
+    def add(self, text: str) -> None:
+        log_progress(text)
+        self.texts.append(text)
+
+    def with_result(self, joined: joining.Joined) -> Value:
+        return {"joined": plain(joined), "notes": self.texts}
+
+
+def _parse_invitation(invitation: object) -> tuple[tuple[str, int], Token]:
+    """Return the member's address and the token. No error quotes the token."""
+    address, separator, token = str(invitation).strip().partition("/")
+    if separator:
+        parsed = Token.parse(token)
+        with suppress(Rejected):
+            return to_address(address, "invitation"), parsed
+    raise Rejected("this text is not an invitation", subject="invitation", remedy="copy all of it")

@@ -1,0 +1,149 @@
+"""The operations of `lifecycle` that a service applies to its own data directory, bound to its application."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final, Unpack
+
+from raftcluster.assembly import operations
+from raftcluster.assembly.node import NodeSettings
+from raftcluster.errors import Rejected
+from raftcluster.internal.arguments import to_address
+from raftcluster.lifecycle import bootstrap, destruction, keeping_data, leaving, teardown_watch
+from raftcluster.lifecycle.program import GivenExtensions
+from raftcluster.lifecycle.readdress import readdress
+from raftcluster.lifecycle.standalone import Standalone
+from raftcluster.membership.joining.join import Joined, JoinRequestFile
+from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.teardown import cleanup
+from raftcluster.storage.directory import knows_removal
+from raftcluster.transport.ports import Address
+
+_LOOPBACK: Final = "127.0.0.1"
+
+
+class HostDirectory:
+    """A service's data directory. The methods need a stopped node, unless they say otherwise."""
+
+    def __init__(
+        self, path: Path, standalone: Standalone | None, product: str, **settings: Unpack[NodeSettings]
+    ) -> None:
+        self.path = path
+        self.standalone = standalone
+        self._product = product
+        self._is_arbiter = bool(settings.get("arbiter"))
+        self._features = settings.get("features")
+        extensions: GivenExtensions = settings.get("extensions", ())
+        self._code: dict[str, Any] = {"machines": settings.get("machines", ()), "extensions": extensions}
+
+    def prepare(self) -> None:
+        """With `standalone`, make the directory ready for a start: create its node, or finish its return."""
+        if (host := self.standalone) is None:
+            return
+        destruction.finish(self.path)
+        if bootstrap.existing_node(self.path) is None:
+            listen, advertise = self._addresses(host, host.node, is_open=False)
+            bootstrap.init(
+                self.path,
+                cluster=host.cluster,
+                node=host.node,
+                listen=listen,
+                advertise=advertise,
+                mail=host.mail,
+                product=self._product,
+                realm=host.realm,
+                firewall=host.firewall,
+            )
+        keeping_data.finish(self.path)
+        if knows_removal(self.path) or cleanup.is_leaving(self.path):
+            self.go_on_alone()
+        else:
+            self.set_port(is_open=not self.is_port_closed())  # The host's address may have changed.
+
+    def cluster_id(self) -> str | None:
+        """Return the id of the node's cluster, or None if there is no node. It may be running."""
+        found = bootstrap.existing_node(self.path)
+        return None if found is None else str(found["cluster_id"])
+
+    # ---- The cluster's port
+
+    @property
+    def can_close_port(self) -> bool:
+        """True if the node listens elsewhere in a cluster than when it is alone."""
+        host = self.standalone
+        return host is not None and not bootstrap.is_loopback(to_address(host.listen, "listen")[0])
+
+    def is_port_closed(self) -> bool:
+        """Return True if the node has to move before other hosts can reach it. It may be running."""
+        return self.can_close_port and bootstrap.is_loopback(leaving.read_node(self.path)["listen"][0])
+
+    def set_port(self, *, is_open: bool) -> None:
+        """With `standalone`, move the node to the address for other hosts, or back to loopback."""
+        if self.standalone is not None:
+            name = leaving.read_node(self.path)["name"]
+            readdress(self.path, *self._addresses(self.standalone, name, is_open=is_open), check=True)
+
+    def _addresses(self, host: Standalone, name: str, *, is_open: bool) -> tuple[Address, Address]:
+        """Return the addresses to listen on and to advertise."""
+        if is_open or not self.can_close_port:
+            return bootstrap.own_addresses(name, host.listen, host.advertise)
+        _, port = to_address(host.listen, "listen")
+        return (_LOOPBACK, port), (_LOOPBACK, port)
+
+    def uninformed_hosts(self) -> list[str]:
+        """Return the members that have missed the dismantling of the node's last cluster. It may be running."""
+        event_id = leaving.last_event(self.path)
+        return teardown_watch.unconfirmed_members(self.path, event_id) if event_id else []
+
+    # ---- Leaving and joining
+
+    def go_on_alone(self, reason: str = "it was removed from its cluster", author: str = "") -> None:
+        """Make the node a cluster of one, unless it already is, and close its port unless a host has to learn of it."""
+        operations.destroy_host(
+            self.path,
+            confirm=leaving.read_node(self.path)["cluster"],
+            keep_data=True,
+            reason=reason,
+            author=author,
+            features=self._features,
+            **self._code,
+        )
+        if not self.uninformed_hosts():
+            self.set_port(is_open=False)
+
+    def new_member(self, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the arguments that describe this host to another cluster. The node may be running.
+
+        `options` are those that were typed on the command line.
+        """
+        node = leaving.read_node(self.path)
+        own = {"node": node["name"], "firewall": bootstrap.wants_firewall(node), "product": self._product}
+        if (host := self.standalone) is None:
+            own["listen"] = node["listen"]
+            if "listen" not in options:
+                own["advertise"] = node["advertise"]
+        elif "listen" in options or "advertise" in options:
+            text = "the addresses of a standalone host are settings of its service"
+            raise Rejected(text, subject="listen", remedy="change them there")
+        else:
+            own |= {"node": host.node, "listen": host.listen, "advertise": host.advertise, "realm": host.realm}
+        return {**own, **options, **self._code, "features": self._features or (), "keep_data": True}
+
+    def join(self, member: Mapping[str, Any], **given: Any) -> Joined:
+        """Call `raftcluster.join`. `member` is the result of `new_member`."""
+        return operations.join(self.path, **{"arbiter": self._is_arbiter, **member, **given})
+
+    def request_certificate(
+        self, member: Mapping[str, Any], file: Path, progress: Callable[[str], None]
+    ) -> JoinRequestFile:
+        """Call `raftcluster.request_certificate`. The node may be running."""
+        mail = has_mail(leaving.read_node(self.path))
+        return operations.request_certificate(self.path, file, mail=mail, progress=progress, **member)
+
+    def import_bundle(self, folder: str | os.PathLike[str], progress: Callable[[str], None]) -> Joined:
+        """Call `raftcluster.import_bundle`."""
+        return operations.import_bundle(
+            self.path, folder, features=self._features or (), progress=progress, **self._code
+        )

@@ -1,0 +1,225 @@
+"""A service with `standalone` takes the steps of `Client.cluster`, and goes on alone when it loses its cluster."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+
+import raftcluster
+from raftcluster import Client, Envelope, MissingPrivilege, Refusal, Rejected, Service, Standalone, Worker
+from raftcluster.assembly import restarts
+from raftcluster.assembly.remote_cluster import CALLS
+from raftcluster.internal.private import internals
+from raftcluster.lifecycle import bootstrap
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+
+def host(cluster, number):
+    return cluster.client(number).cluster
+
+
+def form(cluster, *numbers):
+    for number in numbers:
+        host(cluster, number).join(host(cluster, 0).invite(f"mx{number}", ["127.0.0.1"]))
+        eventually(lambda number=number: host(cluster, number).state() == "member")
+
+
+def hold(cluster, number, subject):
+    envelope = Envelope("anna@example.net")
+    envelope.rcpt("ben@example.org")
+    return cluster.worker(number).quarantine.hold(envelope, f"Subject: {subject}\r\n\r\nHello\r\n".encode())
+
+
+def held(cluster, number):
+    return {each.id for each in cluster.client(number).quarantine.list().messages}
+
+
+def test_hosts_join_with_a_preview_and_dismantle_their_cluster():
+    with Cluster(2, standalone=True, quarantine=True) as cluster:
+        first, second = host(cluster, 0), host(cluster, 1)
+        cluster.client(0).config.set("spam/threshold", 5)
+        cluster.client(1).config.set("spam/threshold", 7)
+        message = hold(cluster, 1, "from mx1")
+        invitation = first.invite("mx1", ["127.0.0.1"])
+        address, _, token = invitation.partition("/")
+
+        node = cluster[1]
+        for text in (
+            "nonsense",
+            token,
+            f"{address}/{token[:-9]}",
+            f"/{token}",
+            first.invite("mx7", ["127.0.0.1"])[:-1],
+        ):
+            with pytest.raises(Rejected) as caught:
+                second.join(text)
+            assert token not in str(caught.value)
+        assert second.join(invitation, dry_run=True).replaced == {"config": ["spam/threshold"]}
+        assert (cluster[1], second.state()) == (node, "standalone")
+
+        joined = second.join(invitation)
+        assert joined.replaced == {"config": ["spam/threshold"]}
+        assert cluster.worker(1).config.get("spam/threshold") == 5
+        assert held(cluster, 0) == {message}
+        assert second.join(invitation) == replace(joined, generation=second.join(invitation).generation)
+        with pytest.raises(Rejected, match="already in a cluster"):
+            first.join(invitation)
+
+        for _ in range(2):
+            first.dismantle("test")
+        eventually(lambda: second.state() == "standalone")
+        assert (held(cluster, 0), held(cluster, 1)) == (set(), {message})
+        with pytest.raises(Rejected):  # Its earlier success must not count.
+            second.join(invitation)
+        assert second.state() == "standalone"
+
+
+@pytest.mark.nightly
+def test_host_joins_by_importing_certificates_and_is_standalone_after_its_removal(tmp_path):
+    with Cluster(2, standalone=True) as cluster:
+        second = host(cluster, 1)
+        second.request_certificate(tmp_path / "request")
+        raftcluster.write_bundle(tmp_path, cluster.client(0).certs.export((tmp_path / "request").read_bytes()))
+        assert second.import_bundle(tmp_path).node_id == second.import_bundle(tmp_path).node_id == cluster[1].id
+        eventually(lambda: second.state() == "member")
+
+        cluster.client(0).members.remove("mx1")
+        eventually(lambda: second.state() == "standalone")
+        cluster.worker(1).config.set("works", True)
+        with pytest.raises(Rejected, match="no open request"):
+            second.import_bundle(tmp_path)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_member_leaves_and_the_others_keep_its_mail(role):
+    with Cluster(3, standalone=True, quarantine=True) as cluster:
+        form(cluster, 1, 2)
+        number = (cluster.leader() + (role == "follower")) % 3
+        other = (number + 1) % 3
+        message = hold(cluster, number, "before")
+        with pytest.raises(Rejected, match="confirm with the name"):
+            host(cluster, number).leave("another")
+        host(cluster, number).leave()
+        node = cluster[number]
+        host(cluster, number).leave()
+        assert (cluster[number], host(cluster, number).state()) == (node, "standalone")
+        eventually(lambda: len(cluster.client(other).members.list()) == 2)
+        assert (held(cluster, number), held(cluster, other)) == (set(), {message})
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("obstacle", ["cut off", "another member is down"])
+def test_leaving_without_the_cluster_needs_a_confirmation(obstacle):
+    with Cluster(3, standalone=True, quarantine=True) as cluster:
+        form(cluster, 1, 2)
+        message = hold(cluster, 2, "before")
+        cluster.partition([2]) if obstacle == "cut off" else cluster.kill(1)
+        former = cluster[2].cluster_id
+        with pytest.raises(Rejected, match="two separate clusters") as caught:
+            host(cluster, 2).leave()
+        assert (caught.value.code, cluster[2].cluster_id) == ("not-confirmed", former)
+        host(cluster, 2).leave("test")
+        assert (host(cluster, 2).state(), held(cluster, 2)) == ("standalone", {message})
+        assert cluster[2].cluster_id != former
+        cluster.heal() if obstacle == "cut off" else cluster.start(1)
+        cluster.client(0).members.remove("mx2")
+
+
+@pytest.mark.nightly
+def test_host_leaves_beside_a_partner_that_was_shut_down():
+    with Cluster(2, standalone=True, quarantine=True) as cluster:
+        form(cluster, 1)
+        cluster.stop(1)
+        message = hold(cluster, 0, "only here")
+        host(cluster, 0).leave()
+        assert (host(cluster, 0).state(), held(cluster, 0)) == ("standalone", {message})
+        cluster.start(1)
+        eventually(lambda: host(cluster, 1).state() == "standalone")
+
+
+@pytest.mark.nightly
+def test_joiner_leaves_before_its_first_state_has_arrived():
+    with Cluster(2, standalone=True, quarantine=True) as cluster:
+        cluster.client(1).config.set("spam/threshold", 7)
+        message = hold(cluster, 1, "only here")
+        invitation = host(cluster, 0).invite("mx1", ["127.0.0.1"])
+        cluster.partition([1])  # It cuts the links between members, which a join does not need.
+        host(cluster, 1).join(invitation)
+        host(cluster, 1).leave("test")
+        assert (host(cluster, 1).state(), held(cluster, 1)) == ("standalone", {message})
+        assert cluster.client(1).config.get("spam/threshold") == 7
+        cluster.close()  # The other host still waits for the certificates of its joiner.
+
+
+@pytest.mark.nightly
+def test_host_that_was_removed_while_it_was_down_is_standalone_when_it_returns():
+    with Cluster(3, standalone=True) as cluster:
+        form(cluster, 1, 2)
+        client = cluster.client(2)
+        cluster.kill(2)
+        cluster.client(0).members.remove("mx2")
+        cluster.start(2)
+        eventually(lambda: client.cluster.state() == "standalone")
+
+
+def test_port_is_open_only_while_another_host_needs_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(bootstrap, "is_loopback", lambda name: name == "127.0.0.1")
+    (port,) = free_ports(1)
+    standalone = Standalone(cluster="test", node="mx1", listen=("127.0.0.11", port), firewall=False, mail=False)
+    service = Service(tmp_path / "n", standalone=standalone)
+
+    def listening_at():
+        return internals(service.node).mesh.address[0]
+
+    with Client(tmp_path / "n") as client:
+        with service:
+            assert listening_at() == "127.0.0.1"
+            assert client.cluster.invite("mx2", ["127.0.0.12"]).startswith(f"127.0.0.11:{port}/")
+            client.cluster.leave()
+            assert listening_at() == "127.0.0.1"
+            assert [each.revoked for each in client.tokens.list()] == [True]
+            token = client.members.invite("mx2", addresses=["127.0.0.12"])
+        monkeypatch.setattr(restarts, "PORT_SECONDS", 0.05)
+        with service:
+            assert (client.cluster.state(), listening_at()) == ("standalone", "127.0.0.11")
+            client.tokens.revoke(token.id)
+            eventually(lambda: listening_at() == "127.0.0.1")
+            assert not service.wait(0)
+    assert not list((tmp_path / "n").glob("*.sock"))
+
+
+def test_only_the_control_socket_of_a_standalone_service_has_the_steps(tmp_path):
+    (port,) = free_ports(1)
+    path = tmp_path / "n"
+    standalone = Standalone(cluster="test", node="mx1", listen=("127.0.0.1", port), mail=False)
+    with ExitStack() as running:
+        running.enter_context(Service(path, standalone=standalone, read_group=os.getgid(), change_group=os.getgid()))
+        others = [Worker(path), Client(path / "read.sock"), Client(path / "change.sock")]
+        for handle in map(running.enter_context, others):
+            for call in CALLS:
+                with pytest.raises((MissingPrivilege, Refusal), match=r"may not call|there is no method"):
+                    handle.call(call.name)
+    with Service(path), Client(path) as client, pytest.raises(Refusal, match="does not let it change its cluster"):
+        client.cluster.leave()
+
+
+def test_failed_restart_ends_the_service(tmp_path, monkeypatch):
+    monkeypatch.setattr(bootstrap, "is_loopback", lambda name: name == "127.0.0.1")
+    standalone = Standalone(cluster="test", node="mx1", listen=("127.0.0.11", *free_ports(1)), firewall=False)
+
+    def refuse(service):
+        raise Refusal("the disk is gone")
+
+    with Service(tmp_path / "n", standalone=standalone) as service, Client(tmp_path / "n") as client:
+        monkeypatch.setattr(Service, "_open_node", refuse)
+        for call in (lambda: client.cluster.invite("mx2", ["127.0.0.12"]), service.wait):
+            with pytest.raises(Refusal, match="the disk is gone"):
+                call()
+    assert service.end_reason == "failed"

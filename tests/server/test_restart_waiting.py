@@ -1,0 +1,195 @@
+"""Calls wait while a service restarts its node, however short their deadlines. tests/e2e has this with Postfix."""
+
+from __future__ import annotations
+
+import asyncio
+import smtplib
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
+
+import pytest
+
+from raftcluster import Client, Envelope, Mail, Service, ServiceProcess, Standalone, TryAgain, Unavailable, Worker
+from raftcluster.assembly import operations
+from raftcluster.assembly.host_directory import HostDirectory
+from raftcluster.internal import limits
+from raftcluster.internal.private import internals
+from raftcluster.internal.system import hash_seed
+from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.testing import Cluster
+from tests.library.set_orders import Orders
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+MAIL = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@example.org"}
+REQUEST = (
+    b"request=smtpd_access_policy\nprotocol_state=RCPT\nclient_address=192.0.2.8\nclient_name=unknown\n"
+    b"sender=carl@example.net\nrecipient=ben@example.org\n\n"
+)
+DEADLINE = 1.0
+OVERDUE_SECONDS = 2.5
+"""Longer than `DEADLINE` and the grace period of an asyncio check."""
+
+
+@pytest.fixture
+def joining(tmp_path, monkeypatch):
+    """Yield a host's directory and ports, and a function that begins its join and returns one that lets it finish."""
+    port, policy, lmtp = free_ports(3)
+    has_stopped, may_go_on = threading.Event(), threading.Event()
+    join = HostDirectory.join
+
+    def paused_join(self, member, **given):
+        if not given.get("dry_run"):
+            has_stopped.set()
+            may_go_on.wait()
+        return join(self, member, **given)
+
+    monkeypatch.setattr(HostDirectory, "join", paused_join)
+    with ExitStack() as running:
+        cluster = running.enter_context(Cluster(1, replay=False, quarantine=True))
+        standalone = Standalone(cluster="own", node="mx1", listen=("127.0.0.1", port), realm="standalone")
+        servers = {"policy": f"inet:127.0.0.1:{policy}", "quarantine": ("127.0.0.1", lmtp), "deadline": 30}
+        running.enter_context(Service(tmp_path / "n", standalone=standalone, nameservers="none", **servers))
+        pool = running.enter_context(ThreadPoolExecutor(1))
+        running.callback(may_go_on.set)
+
+        def begin():
+            invitation = cluster.client(0).cluster.invite("mx1", ["127.0.0.1"])
+            joined = pool.submit(Client(tmp_path / "n").cluster.join, invitation)
+            assert has_stopped.wait(60)
+            return lambda: may_go_on.set() or joined.result()
+
+        yield tmp_path / "n", policy, lmtp, begin
+
+
+def test_workers_and_postfix_are_answered_by_the_next_node(joining):
+    path, policy, lmtp, begin = joining
+    envelope = Envelope("anna@example.net")
+    envelope.rcpt("ben@example.org")
+
+    def ask_policy():
+        with socket.create_connection(("127.0.0.1", policy)) as connection:
+            connection.sendall(REQUEST)
+            return connection.recv(1000)
+
+    with (
+        Worker(path) as worker,
+        Worker(path) as unused,
+        Worker(path, patience=0) as impatient,
+        Client(path) as client,
+        smtplib.LMTP("127.0.0.1", lmtp, "mx1") as open_session,
+        ThreadPoolExecutor(16) as pool,
+    ):
+        assert worker.greylist.check(**MAIL).reason == "new"
+        finish = begin()
+        greylist = worker.greylist
+        calls = {
+            "check": lambda: greylist.check(**MAIL, deadline=DEADLINE).reason,
+            "first call": lambda: unused.greylist.check(**MAIL, deadline=DEADLINE).reason,
+            "acheck": lambda: asyncio.run(greylist.acheck(**MAIL, deadline=DEADLINE)).reason,
+            "check_many": lambda: greylist.check_many([Mail(**MAIL)], deadline=DEADLINE)[0].reason,
+            "acheck_many": lambda: asyncio.run(greylist.acheck_many([Mail(**MAIL)], deadline=DEADLINE))[0].reason,
+            "set": lambda: worker.config.set("a/b", 1, deadline=2 * DEADLINE),
+            "hold": lambda: worker.quarantine.hold(envelope, b"Subject: a\r\n\r\n"),
+            "client": lambda: len(client.members.list()),
+            "policy": ask_policy,
+            "lmtp": lambda: open_session.sendmail("anna@example.net", "ben@example.org", "Subject: b\r\n\r\n"),
+        }
+        futures = {name: pool.submit(call) for name, call in calls.items()}
+        assert impatient.greylist.check(**MAIL, deadline=0.1).degraded
+        assert not wait(futures.values(), OVERDUE_SECONDS, "FIRST_COMPLETED").done
+        finish()
+        results = {name: future.result() for name, future in futures.items()}
+        # No check finds the triplet new, so the host's records were merged first. On a busy machine, the new node's
+        # own commit may take longer than a check's short deadline.
+        assert {results[name] for name in list(calls)[:5]} <= {"early", "outcome-unknown"}
+        assert greylist.check(**MAIL).reason == "early"
+        assert (results["client"], results["lmtp"], worker.config.get("a/b")) == (2, {}, 1)
+        assert b"Greylisted" in results["policy"]
+        assert len(client.quarantine.list().messages) == 2
+
+
+def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_node(monkeypatch):
+    may_go_on = threading.Event()
+    mark = DestructionRecorder.mark
+    monkeypatch.setattr(DestructionRecorder, "mark", lambda *arguments: may_go_on.wait() and mark(*arguments))
+    with Cluster(1, standalone=True) as cluster, ThreadPoolExecutor(2) as pool:
+        worker = cluster.worker(0)
+        try:
+            cluster.client(0).destroy("test", keep_data=True)
+            assert cluster.client(0).cluster.state() == "leaving"
+            # Both are sent again with the request id under which they were refused.
+            changed = pool.submit(worker.config.set, "a/b", 1)
+            eventually(lambda: internals(worker).connection().postponed_until)
+            before = internals(worker).connection().postponed_until
+            checked = pool.submit(worker.greylist.check, **MAIL, instance="1.a", deadline=600)
+            eventually(lambda: internals(worker).connection().postponed_until > before)
+        finally:
+            may_go_on.set()
+        changed.result()
+        assert (checked.result().reason, worker.config.get("a/b")) == ("new", 1)
+
+
+def test_calls_stop_waiting_for_a_step_that_hangs(joining, monkeypatch):
+    path, _, _, begin = joining
+    monkeypatch.setattr(limits, "RESTART_SECONDS", 0.0)
+    finish = begin()
+    with Worker(path) as worker:
+        assert worker.greylist.check(**MAIL).degraded
+        with pytest.raises(TryAgain, match="changing its cluster"):
+            worker.config.set("a/b", 1)
+        finish()
+        eventually(lambda: not worker.greylist.check(**MAIL).degraded)
+
+
+@pytest.mark.nightly
+def test_process_starts_over_with_the_hash_seed_of_the_cluster_that_it_joins(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    with ExitStack() as running:
+        services = []
+        for name, port in zip(("mx1", "mx2"), free_ports(2), strict=True):
+            standalone = Standalone(cluster="test", node=name, listen=("127.0.0.1", port))
+            service = ServiceProcess(tmp_path / name, app="tests.library.set_orders:Orders", standalone=standalone)
+            services.append(running.enter_context(service))
+        first, second = (running.enter_context(Client(tmp_path / name)) for name in ("mx1", "mx2"))
+        assert Orders(first).order() != Orders(second).order()
+        is_over = threading.Event()
+
+        def check_continually():
+            degraded = 0
+            while not is_over.wait(0.01):
+                degraded += services[1].worker.greylist.check(**MAIL, deadline=2).degraded
+            return degraded
+
+        checks = running.enter_context(ThreadPoolExecutor(1)).submit(check_continually)
+        running.callback(is_over.set)
+        second.cluster.join(first.cluster.invite("mx2", ["127.0.0.1"]))
+        assert hash_seed.read(tmp_path / "mx1") == hash_seed.read(tmp_path / "mx2")
+        assert Orders(first).order() == Orders(second).order()
+        assert Orders(second).variable() is None
+        eventually(lambda: second.cluster.state() == "member")
+        second.cluster.leave()
+        is_over.set()
+        assert checks.result() == 0
+        assert not services[1].wait(0)
+    assert [each.end_reason for each in services] == ["stopped"] * 2
+
+
+def test_host_and_its_watches_go_on_after_a_join_that_fails(joining, monkeypatch):
+    path, _, _, begin = joining
+
+    def lose_connection(*_, **__):
+        raise Unavailable("the member has gone")
+
+    with Worker(path) as worker, closing(worker.config.watch("a/", since=0)) as changes:
+        worker.config.set("a/b", 1)
+        assert next(changes).key == "a/b"
+        finish = begin()
+        monkeypatch.setattr(operations, "join", lose_connection)
+        with pytest.raises(Unavailable, match="the member has gone"):
+            finish()
+        worker.config.set("a/c", 1)
+        assert next(changes).key == "a/c"
