@@ -5,82 +5,57 @@ tests/e2e/test_preflight.py runs the page's `preflight.py`.
 
 from __future__ import annotations
 
+import re
 import sys
-from contextlib import ExitStack
+import textwrap
 
 import pytest
 
-from raftcluster import Rejected, Worker
+import raftcluster
+from raftcluster.testing import Cluster
+from tests.support import python_pages
 from tests.support.helpers import eventually, free_ports
 from tests.support.python_pages import PRODUCT_FILES
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
-SECONDS = 60.0
 
-
-@pytest.fixture
-def start(tmp_path, monkeypatch):
-    """Return a function that starts the standalone host `mx<number>`, with an address and ports of its own."""
+@pytest.fixture(autouse=True)
+def product(tmp_path, monkeypatch):
+    """Make the page's `shared.py` importable."""
     (tmp_path / "shared.py").write_text(PRODUCT_FILES["shared.py"])
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setenv("RAFTCLUSTER_NAMESERVERS", "none")
-
-    def start_host(number):
-        names = {}
-        exec(PRODUCT_FILES["wizard.py"], names)  # noqa: S102 - it is ours
-        names["PORT"], loopback_port = free_ports(2)
-        names["LOOPBACK"] = (names["LOOPBACK"][0], loopback_port)
-        wizard = names["Wizard"](str(tmp_path / f"mx{number}"), f"mx{number}", f"127.0.0.1{number}")
-        running.callback(wizard.stop)
-        running.callback(wizard.client.close)
-        wizard.start()
-        return wizard
-
-    with ExitStack() as running:
-        yield start_host
+    monkeypatch.chdir(tmp_path)
+    yield
     sys.modules.pop("shared", None)
 
 
-def roles(wizard):
-    return {each.name: each.role for each in wizard.client.members.list()}
-
-
-def add(member, host):
-    host.join("{}:{}".format(*member.address), member.invite(host.name, host.address[0]))
-    eventually(lambda: roles(member)[host.name] == "voter", SECONDS)
-
-
-def supervise_until_restarted(wizard):
-    former = wizard.service
-    eventually(lambda: wizard.supervise() or wizard.service is not former, SECONDS)
-    return former.end_reason
+@pytest.mark.nightly
+def test_lines_for_main_start_a_standalone_host():
+    (lines,) = re.findall(r"^    standalone = .*\n    with .*\n", python_pages.text("tutorial"), re.MULTILINE)
+    program = textwrap.dedent(lines).replace("9777", str(*free_ports(1)))
+    names = {name: getattr(raftcluster, name) for name in ("Client", "ServiceProcess", "Standalone")}
+    exec(f"{program}    state = Client('data').cluster.state()", names)  # noqa: S102 - it is ours
+    assert names["state"] == "standalone"
 
 
 @pytest.mark.nightly
-def test_wizard_forms_shrinks_and_dismantles_a_cluster(start):
-    mx1, mx2, mx3 = map(start, (1, 2, 3))
-    mx1.client.config.set("gateway/per_hour", 7, deadline=SECONDS)
-    with pytest.raises(Rejected):
-        mx2.join("{}:{}".format(*mx1.address), "nonsense")
-    assert roles(mx2) == {"mx2": "voter"}
+def test_wizard_asks_before_it_replaces_settings_or_splits_a_cluster():
+    wizard = {}
+    exec(PRODUCT_FILES["wizard.py"].replace('"gateway"', '"test"'), wizard)  # noqa: S102 - it is ours
+    questions = []
+    with Cluster(2, app="shared:app", standalone=True) as cluster:
+        first, second = cluster.client(0), cluster.client(1)
+        sys.modules["shared"].Recipients(second).take("anna", limit=1, seconds=3600)
+        invitation = first.cluster.invite("mx1", ["127.0.0.1"])
+        wizard["join"](second, invitation, questions.append)
+        assert second.cluster.state() == "standalone"
+        assert "recipients" in questions.pop()
 
-    with Worker(mx2.path) as worker:
-        mail = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@example.org"}
-        assert worker.greylist.check(**mail, deadline=SECONDS).reason == "new"
-        add(mx1, mx2)
-        add(mx1, mx3)
-        assert worker.config.get("gateway/per_hour") == 7
-        assert "join" in {each.action for each in mx1.client.members.log()}
-
-        mx1.remove("mx3")
-        assert supervise_until_restarted(mx3) == "removed"
-        assert mx3.client.members.get("mx3").host == "127.0.0.1"
-
-        mx1.dismantle()
-        assert [supervise_until_restarted(each) for each in (mx1, mx2)] == ["destroyed"] * 2
-        mx2.become_standalone()
-        assert worker.greylist.check(**mail, deadline=SECONDS).reason == "early"
-    for each in (mx1, mx2, mx3):
-        assert roles(each) == {each.name: "voter"}
-        assert each.client.config.get("gateway/per_hour") == 7
+        wizard["join"](second, invitation, lambda question: True)
+        eventually(lambda: second.cluster.state() == "member")
+        cluster.kill(0)
+        eventually(lambda: second.cluster.state() == "cut-off")
+        wizard["leave"](second, lambda question: not questions.append(question))
+        assert second.cluster.state() == "standalone"
+        assert "two separate clusters" in questions.pop()

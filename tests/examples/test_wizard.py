@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import smtplib
-import stat
 
 import psutil
 import pytest
@@ -45,22 +44,22 @@ def test_commands_of_the_readme_form_and_dismantle_a_cluster(tmp_path):
 
         products = [terminals.start(f"{each} --release 127.0.0.1:{receiver.port}") for each in runs]
         for folder, product, line in zip(folders, products, runs, strict=True):
-            eventually(lambda folder=folder, product=product: product.alive() and "result" in ask(folder, "members"))
-            assert stat.S_IMODE((folder / "wizard.sock").stat().st_mode) & 0o077 == 0
-            assert listening_addresses(product) == ["127.0.0.1"] * 2  # The node's port, and the one for mail.
+            eventually(lambda product=product: product.alive() and count_listeners(product) == 2)
+            assert ask(folder, "state") == {"result": "standalone"}
             with smtplib.SMTP("127.0.0.1", int(line.split()[-1]), "client.test", SECONDS) as client:
                 client.sendmail(f"{folder.name}@example.net", "postmaster@example.org", "Subject: Hi\r\n\r\nHello\r\n")
-        for mistake in (["join", "nonsense"], ["remove"], ["take", "members"], ["release", "nonsense"]):
-            assert "does not answer" not in ask(mx2, *mistake)["error"]
+        for mistake in (["join", "nonsense"], ["remove"], ["_client"], ["release", "nonsense"], ["accept", "nowhere"]):
+            assert ask(mx2, *mistake)["error"]
 
-        output(join, output(invite))
-        assert json.loads(output(members))["members"].keys() == {"mx1", "mx2"}
+        invitation = output(invite)
+        assert ask(mx2, "preview", invitation) == {"result": {}}
+        output(join, invitation)
+        assert json.loads(output(members)).keys() == {"mx1", "mx2"}
         eventually(lambda: len(ask(mx1, "held").get("result", ())) == 2)
-        assert "working member" in ask(mx1, "standalone")["error"]
 
         output(dismantle)
         for folder in folders:
-            eventually(lambda folder=folder: ask(folder, "members").get("result", {}).get("last_end") == "destroyed")
+            eventually(lambda folder=folder: ask(folder, "state") == {"result": "standalone"})
             ((message, sender),) = ask(folder, "held")["result"].items()
             assert sender == f"{folder.name}@example.net"
             assert ask(folder, "release", message) == {"result": None}
@@ -69,15 +68,20 @@ def test_commands_of_the_readme_form_and_dismantle_a_cluster(tmp_path):
         assert {"invite", "join", "destroy"} <= {action for _, action, _ in past["changes"]}
         assert {"cluster-destroyed", "cluster-left"} <= {each["event"] for each in past["events"]}
 
-        assert ask(mx1, "standalone") == {"result": None}
-        assert listening_addresses(products[0]) == ["127.0.0.1"] * 2
+        request, certificates = str(tmp_path / "request"), str(tmp_path / "certificates")
+        assert ask(mx2, "request", request) == ask(mx1, "issue", request, certificates) == {"result": None}
+        assert ask(mx2, "accept", certificates)["result"].endswith(".backup")
+        eventually(lambda: ask(mx2, "state") == {"result": "member"})
+        assert ask(mx2, "leave") == {"result": None}
+        assert ask(mx1, "members") == {"result": {"mx1": "voter"}}
         assert [each.stop(SECONDS) for each in products] == [0, 0]
 
 
-def listening_addresses(product):
+def count_listeners(product):
+    """Count the TCP ports of a product, which has one for its node and one for mail."""
     main = psutil.Process(product.process.pid)
     sockets = [each for process in (main, *main.children()) for each in process.net_connections("tcp")]
-    return [each.laddr.ip for each in sockets if each.status == psutil.CONN_LISTEN]
+    return sum(each.status == psutil.CONN_LISTEN for each in sockets)
 
 
 @pytest.mark.nightly
@@ -87,10 +91,11 @@ def test_three_hosts_form_a_cluster_leave_it_and_form_another(tmp_path):
         site.join(mx2, mx1)
         site.join(mx3, mx1)
         site.remove(mx3, mx1)
-        assert site.take(mx3, "members")["last_end"] == "removed"
+        assert site.take(mx3, "state") == "standalone"
         site.dismantle(mx1)
         site.join(mx2, mx3)
         assert set(site.release_all().values()) == {1}
+        assert site.deferrals == 0
 
 
 @pytest.mark.nightly

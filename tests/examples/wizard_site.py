@@ -17,9 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Self
 
 from raftcluster import Client, RaftclusterError, Worker
-from raftcluster.internal import failpoints
 from raftcluster.storage.unmerged import is_merging
-from tests.lifecycle.crash_points import MERGED
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
@@ -35,20 +33,22 @@ PAUSE_SECONDS = 0.2
 """The pause between two requests of a sender, which only limits the load."""
 LETTERS = str.maketrans("0123456789", "ghijklmnop")
 """The greylist ignores the digits in a sender."""
-ARMABLE = f"""
-import runpy, threading
-from raftcluster.internal import failpoints
+ARMABLE = """
+import os, pathlib, sys, threading
 
-def arm():
-    for line in open(0, closefd=False):
-        name, _, count = line.strip().partition(":")
-        failpoints.arm(name, int(count or 1))
-        print("armed", flush=True)
+def arm(file):
+    while not threading.Event().wait(0.02):
+        if file.exists():
+            from raftcluster.internal import failpoints
 
-threading.Thread(target=arm, daemon=True).start()
-runpy.run_path({str(SCRIPT)!r}, run_name="__main__")
+            name, _, count = file.read_text().partition(":")
+            failpoints.arm(name, int(count or 1))
+            file.unlink()
+
+if "serve_child" in " ".join(sys.orig_argv):
+    threading.Thread(target=arm, args=[pathlib.Path(os.environ["ARMING"])], daemon=True).start()
 """
-"""Runs the example, and arms each failpoint that it reads from its standard input."""
+"""A `sitecustomize` that arms the failpoint in a file, in the process of a product's node."""
 
 
 class Product:
@@ -57,7 +57,7 @@ class Product:
     def __init__(self, folder: Path, number: int, release_port: int) -> None:
         self.name = f"mx{number}"
         self.folder = folder / self.name
-        self.directory = self.folder / "node"
+        self._arming = self.folder.with_suffix(".arm")
         self.log = self.folder.with_suffix(".log")
         self.ip = f"127.0.0.{10 + number}"
         self.port, self.smtp_port = free_ports(2)
@@ -66,25 +66,21 @@ class Product:
         self.is_down = False
         self._release_port = release_port
 
-    def start(self, failpoint: str = "") -> None:
-        environment = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTCLUSTER_NAMESERVERS": "none"}
-        if failpoint:
-            environment[failpoints.VARIABLE] = failpoint
+    def start(self) -> None:
+        path = os.pathsep.join([str(self.folder.parent), str(ROOT)])
+        environment = {**os.environ, "PYTHONPATH": path, "RAFTCLUSTER_NAMESERVERS": "none", "ARMING": str(self._arming)}
         words = [str(self.folder), "run", self.name, f"{self.ip}:{self.port}", "--smtp", str(self.smtp_port)]
         words += ["--release", f"127.0.0.1:{self._release_port}"]
-        self.child = Child(self.name, [sys.executable, "-c", ARMABLE, *words], self.log, env=environment, pipes=True)
-        self.failpoint = failpoint
+        self.child = Child(self.name, [sys.executable, str(SCRIPT), *words], self.log, env=environment)
+        self.failpoint = ""
         self.is_down = False
 
-    def arm(self, failpoint: str, *, in_node: bool) -> None:
-        """Arm a failpoint in the running product, or restart it with one that its node has, too."""
-        if in_node:
-            assert self.child.stop(SECONDS) == 0
-            self.start(failpoint)
-        else:
-            self.child.tell(failpoint)
-            assert self.child.line(SECONDS) == "armed"
-            self.failpoint = failpoint
+    def arm(self, failpoint: str) -> None:
+        """Arm a failpoint in the running node."""
+        self.folder.with_suffix(".new").write_text(failpoint)
+        self.folder.with_suffix(".new").rename(self._arming)
+        eventually(lambda: not self._arming.exists(), SECONDS)
+        self.failpoint = failpoint
 
     def kill(self) -> None:
         """Kill the product and its node, as a power failure would."""
@@ -126,6 +122,7 @@ class Site:
     """
 
     def __init__(self, folder: Path, size: int = 3) -> None:
+        (folder / "sitecustomize.py").write_text(ARMABLE)
         self._running = ExitStack()
         self._receiver = self._running.enter_context(SmtpServer())
         self.hosts = [Product(folder, number + 1, self._receiver.port) for number in range(size)]
@@ -133,6 +130,8 @@ class Site:
         self._phase = 0
         self._facts: list[Fact] = []
         self._mail: list[Fact] = []
+        self.deferrals = 0
+        """How many messages were not accepted at once, and how many checks the cluster has not decided."""
         self._is_ending = threading.Event()
         self._is_closed = threading.Event()
         self._senders = [
@@ -145,7 +144,7 @@ class Site:
                 host.start()
                 running.callback(host.kill)
             for host in self.hosts:
-                self.take(host, "members")
+                self._wait(lambda host=host: _greets(host), f"{host.name} accepts mail")
             for sender in self._senders:
                 sender.start()
                 running.callback(sender.join)
@@ -166,6 +165,7 @@ class Site:
             subject = f"{host.name}-{number}"
             began = self._phase
             while not self._is_accepted(host, subject):
+                self.deferrals += 1
                 if self._is_closed.wait(PAUSE_SECONDS):
                     return
             self._mail.append(Fact("mail", subject, host.name, began, self._phase))
@@ -179,7 +179,7 @@ class Site:
         return False
 
     def _write(self, host: Product) -> None:
-        with Worker(host.directory) as worker:
+        with Worker(host.folder) as worker:
             for number in count():
                 key = f"{host.name}{number}".translate(LETTERS)
                 began = self._phase
@@ -190,6 +190,8 @@ class Site:
                 sender = f"{key}@example.net"
                 if not worker.greylist.check(client="192.0.2.1", sender=sender, recipient="ben@example.org").degraded:
                     self._facts.append(Fact("triplet", sender, host.name, began, self._phase))
+                else:
+                    self.deferrals += 1
                 if self._is_ending.wait(PAUSE_SECONDS):
                     return
 
@@ -228,9 +230,8 @@ class Site:
         return self._wait(succeeded, f"{words[0]} succeeds on {host.name}")["result"]
 
     def _has_settled(self, host: Product, cluster: frozenset[str]) -> bool:
-        members = ask(host.folder, "members").get("result", {}).get("members", {})
-        roles = {name: role for name, (role, *_) in members.items()}
-        return roles == dict.fromkeys(cluster, "voter") and not is_merging(host.directory)
+        roles = ask(host.folder, "members").get("result")
+        return roles == dict.fromkeys(cluster, "voter") and not is_merging(host.folder)
 
     @contextmanager
     def _step(self, *clusters: set[str], joiner: str = "") -> Iterator[None]:
@@ -254,24 +255,27 @@ class Site:
     def join(self, host: Product, member: Product, kill: str = "") -> None:
         with self._step({host.name, *self._cluster_of(member)}, joiner=host.name):
             if kill:
-                host.arm(kill, in_node=kill == MERGED)
+                host.arm(kill)
             backup = self.take(host, "join", self.take(member, "invite", host.name, host.ip))
             assert Path(backup).is_file()
 
     def remove(self, host: Product, member: Product, kill: str = "") -> None:
         with self._step(self._cluster_of(member) - {host.name}, {host.name}):
             if kill:
-                host.arm(kill, in_node=False)
+                host.arm(kill)
             self.take(member, "remove", host.name)
 
     def dismantle(self, member: Product, victim: Product | None = None, kill: str = "") -> None:
         hosts = {*self._cluster_of(member), *(each.name for each in self.hosts if each.is_down)}
         with self._step(*({each} for each in hosts)):
             if victim:
-                victim.arm(kill, in_node=True)
-                self.take(victim, "held")
-                self._wait(lambda: self._has_settled(member, frozenset(hosts)), "all members vote")
-            self.take(member, "dismantle")
+                victim.arm(kill)
+
+            def has_ended() -> bool:
+                answer = ask(member.folder, "dismantle", "mail")
+                return "result" in answer or "were not reached" in answer["error"]
+
+            self._wait(has_ended, f"{member.name} dismantles its cluster")
 
     def power_off(self, host: Product) -> None:
         with self._step(self._cluster_of(host) - {host.name}):
@@ -316,10 +320,16 @@ class Site:
         return received
 
 
+def _greets(host: Product) -> bool:
+    with suppress(OSError), smtplib.SMTP("127.0.0.1", host.smtp_port, "client.test", SECONDS):
+        return True
+    return False
+
+
 def _read_keys(host: Product) -> set[str]:
-    with suppress(RaftclusterError), Worker(host.directory) as worker:
+    with suppress(RaftclusterError), Worker(host.folder) as worker:
         keys = set(worker.config.keys("site/", consistency="linearizable"))
-        with Client(host.directory) as client:
+        with Client(host.folder) as client:
             after = ""
             while True:
                 page = client.greylist.records.show(after=after, consistency="linearizable")
