@@ -23,7 +23,8 @@ import raftcluster.config.worker
 import raftcluster.leases.remote
 import raftcluster.mail.greylist.worker
 import raftcluster.mail.quarantine.remote
-import raftcluster.node.machine_calls  # noqa: F401
+import raftcluster.node.machine_calls
+import raftcluster.notifications.remote  # noqa: F401
 from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.calls.socket_clients import LastingClient
 from raftcluster.mail.maillog import remote as maillog
