@@ -177,7 +177,7 @@ def test_caller_cannot_redirect_a_released_message() -> None:
     for name in ("release", "arelease"):
         parameters = inspect.signature(getattr(Quarantine, name)).parameters
         consent = ["again", "malware", "banned", "expect_claims"]
-    assert list(parameters) == ["self", "id", "number", "author", *consent, "claim", "deadline"]
+        assert list(parameters) == ["self", "id", "number", "author", *consent, "claim", "deadline"]
 
 
 def test_failed_release_can_be_retried(application: MailApplication) -> None:
