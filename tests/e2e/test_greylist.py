@@ -91,6 +91,16 @@ def mail(three_hosts: Mail) -> Mail:
     return three_hosts
 
 
+@pytest.mark.parametrize("kind", ["sender", "recipient"])
+def test_entry_with_a_quoted_local_part_matches_what_postfix_sends(mail: Mail, kind: str) -> None:
+    def send(local_part: str) -> int:
+        addresses = {"sender": "quoted@example.org", "recipient": RECIPIENT, kind: f"{local_part}@{DOMAIN}"}
+        return mail.postfix[1].send("198.51.100.9", addresses["sender"], addresses["recipient"]).recipient.code
+
+    mail.nodes[1].json_of("greylist", "lists", "add", "allow", kind, f'"odd {kind}"@{DOMAIN}')
+    assert (send(f'"odd {kind}"'), send(f'"other {kind}"')) == (250, 450)
+
+
 def test_retried_mail_is_accepted_by_another_host_during_a_partition(mail: Mail) -> None:
     triplet = (CLIENT, "first@example.org", RECIPIENT)
     mail.configure(delay=LONG_SECONDS)
