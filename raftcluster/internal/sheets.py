@@ -32,7 +32,7 @@ class Sheet:
         name: str,
         known_titles: Mapping[str, str],
         required: Collection[str],
-        is_data: Callable[[str], bool],
+        is_data: Callable[[list[str]], bool],
         separators: str = "\t;,",
     ) -> None:
         """Read up to the first line with data. Raises `Rejected` if two titles claim the same column.
@@ -43,7 +43,7 @@ class Sheet:
             known_titles: For each column, its titles in lowercase and without spaces. Those that are listed first take
                 precedence, but not among titles that are joined by `|`.
             required: The columns that make a line a header.
-            is_data: Whether a cell that begins with this word belongs to a row, rather than to a title or the header.
+            is_data: Whether a line is a row, rather than a title. It gets the cells that are neither empty nor known.
             separators: The possible separators. A space counts only in a line that has no other.
         """
         self.header_line = 0
@@ -73,14 +73,17 @@ class Sheet:
             is_comment = cells[0].startswith("#") and cells[0] != "#"  # That is the title of the rows' numbers.
             if not self.header_line:
                 self._separator = separator
-            if not is_comment and any(
-                is_data(each.split()[0]) for each in cells if each and _normal(each) not in known
+            places = _find_columns(cells, known_titles)
+            may_be_header = not is_comment and all(each in places for each in required)
+            # A further title, such as `Tel.No`, may look like data.
+            is_header = may_be_header and len(places) > 1 and not self.header_line
+            if not (is_comment or is_header) and is_data(
+                [each for each in cells if each and _normal(each) not in known]
             ):
                 break
-            places = _find_columns(cells, known_titles)
             # A title may be a known word too, but has fewer cells than the header.
             rank = (len(places), sum(map(bool, cells)))
-            if not is_comment and all(each in places for each in required) and rank > best:
+            if may_be_header and rank > best:
                 best = rank
                 self.header_line, self.titles, self._separator = number, cells, separator
             if len(self.top) == TITLE_LINES:

@@ -108,6 +108,8 @@ def test_every_form_gives_the_same_triplets(random: Random, tmp_path: Path) -> N
     [
         ("Hostname\nalpha beta\ngamma # new", "alpha beta gamma"),
         ("server\nmx2", "server mx2"),
+        ("alpha\nhost\nbeta", "alpha host beta"),
+        ("host;port;eth0\nalpha;9778;up", "alpha"),
         ("mx1,host\nmx3", "mx1 host mx3"),
         ("node,alpha", "node alpha"),
         ("host,port,user", ""),
@@ -116,6 +118,13 @@ def test_every_form_gives_the_same_triplets(random: Random, tmp_path: Path) -> N
 )
 def test_header_is_told_from_hosts(text: str, names: str) -> None:
     assert [each.name for each in hosts_in_file(text, "hosts")] == names.split()
+
+
+@pytest.mark.parametrize("title", ["Server,192.0.2.1,", "192.0.2.1 export", "Exported by,admin@b.example,"])
+def test_title_with_an_address_does_not_hide_the_header_of_triplets(title: str, tmp_path: Path) -> None:
+    (tmp_path / "known.csv").write_text(f"{title}\nclient,recipient,sender\n192.0.2.7,box@b.example,anna@a.example")
+    found = triplet_csv.read([str(tmp_path / "known.csv")], None, lambda _: None)
+    assert [(*each[:3],) for each in found.triplets] == [("192.0.2.7", b"anna@a.example", b"box@b.example")]
 
 
 def test_row_without_a_host_is_named() -> None:

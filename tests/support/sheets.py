@@ -10,7 +10,7 @@ from random import Random
 _TITLES = ["Partners", "Mail export, as of 8 January 2027", "Exported;2027-01-08", "# by hand, do not sort"]
 _FURTHER = {
     "No.": ["1", "17", ""],
-    "Phone": ["555-1234", "+49 30 550 12"],
+    "Tel.No": ["555-1234", "+49 30 550 12"],
     "Contact": ["ben@other.example", "mail.other.example", "192.0.2.99"],
     "Owner": ["Müller GmbH", "Holding AG", "a, b; c", 'the "old" one', "two\nlines"],
 }

@@ -28,8 +28,8 @@ _TITLES: Final = {
     "port": "clusterport port",
     "user": "user sshuser username login",
 }
-_HOST_IN_ROW: Final = re.compile(r"[a-z]-?\d|[a-z]\.\w|\w\.[a-z]|\d+(?:\.\d+){3}|::|@", re.IGNORECASE)
-"""Finds what sets most hosts apart from the words and dates of a title."""
+_HOST_IN_ROW: Final = re.compile(r"\S*(?:[a-z]-?\d|[a-z]\.\w|\w\.[a-z]|\d(?:\.\d+){3}|::|@)", re.IGNORECASE)
+"""Matches a cell that begins with a host, as far as that differs from the words and dates of a title."""
 
 
 class BadHost(Refusal):
@@ -79,10 +79,11 @@ def hosts_in_file(text: str, origin: str) -> list[Sighting]:
     file is not text, or is a malformed sheet.
     """
     lines = text.splitlines()
-    sheet = Sheet(lines, origin, _TITLES, ["host"], lambda word: bool(_HOST_IN_ROW.search(word)))
+    sheet = Sheet(lines, origin, _TITLES, ["host"], lambda cells: any(map(_HOST_IN_ROW.match, cells)))
     rows = list(sheet.rows()) if sheet.header_line else []
-    # A host may be called `server` or `node`.
-    if not sheet.header_line or sheet.titles in (["server"], ["node"]) or (sheet.ignored_titles and not rows):
+    # A host may be called `server` or `node`. Below the first line, any single word is a host.
+    is_name = len(sheet.titles) == 1 and (sheet.titles[0] in ("server", "node") or sheet.header_line > sheet.top[0][0])
+    if not sheet.header_line or is_name or (sheet.ignored_titles and not rows):
         rows = [(number, line, []) for number, line in enumerate(lines, 1) if not line.startswith("sep=")]
     found = []
     for number, line, cells in rows:

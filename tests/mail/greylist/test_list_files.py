@@ -35,7 +35,7 @@ VALID_LINES = [
     ("client", "192.0.2.7\tOK", "allow client 192.0.2.7/32"),
     ("client", "192.0.2", "allow client 192.0.2.0/24"),
     ("client", "192.0.*.*", "allow client 192.0.0.0/16"),
-    ("client", "192.0.2.7/24 ; a\tfeed", "allow client 192.0.2.0/24 a feed"),
+    ("client", "192.0.2.7/24 # a\tfeed", "allow client 192.0.2.0/24 a feed"),
     ("client", "192.0.2.0/255.255.255.128", "allow client 192.0.2.0/25"),
     ("client", "[2001:0DB8::]/32 permit", "allow client 2001:db8::/32"),
     ("client", "2001:db8:1", "allow client 2001:db8:1::/48"),

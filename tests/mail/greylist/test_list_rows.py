@@ -62,10 +62,15 @@ def test_first_entry_is_not_taken_for_a_header(first):
     assert (named, len(entries)) == ([], 3)
 
 
-def test_published_list_of_networks_has_comments_after_a_semicolon():
-    text = "; A list, (c) 2027\n; https://lists.example/\n192.0.2.0/24 ; SBL123\n192.0.3.7;Outlook\n; EOF"
+def test_top_level_domain_in_a_postfix_table_is_not_taken_for_a_header():
+    table = "top\tgreylist\nhost\tOK\nemail\tgreylist"
+    assert read(table) == ([], {"top": "greylist", "host": "allow", "email": "greylist"})
+
+
+def test_published_blocklist_has_comments_after_a_semicolon():
+    text = "; A list, (c) 2027\n; https://lists.example/\n192.0.2.0/24 ; SBL123\n192.0.3.7 ; OK\n; EOF"
     entries, skipped = parse(text, "client", "greylist")
-    assert (list(entries.values()), skipped) == ([("greylist", "SBL123"), ("greylist", "Outlook")], [])
+    assert (list(entries.values()), skipped) == ([("greylist", "SBL123"), ("allow", "")], [])
 
 
 @pytest.mark.parametrize(
@@ -76,6 +81,8 @@ def test_published_list_of_networks_has_comments_after_a_semicolon():
         ("client", "news.example;Newsletter;greylist", "pattern;comment;action"),
         ("client", "partner.example;Partner Ltd;anna@partner.example", "pattern;comment;other"),
         ("client", "partner.example;STRICT", "pattern;comment"),
+        ("client", "192.0.2.7;STRICT", "pattern;comment"),
+        ("client", "192.0.2.0/24 ; sperren", "pattern;comment"),
         ("client", "192.0.2.7;REJECT too much spam", "pattern;action"),
         ("client", "192.0.2.7;blocked", "pattern;action"),
         ("client", "192.0.2.1;192.0.2.9", "pattern;other"),
@@ -118,6 +125,7 @@ def test_header_says_what_the_cells_are(about, text, pattern):
         "1,a.example,REJECT",
         "17,,",
         "1,TBD,OK",
+        "1,tbd,OK",
         "1,a.example b.example,OK",
         "1,a.example,OK,b.example",
         "#4711,a.example,OK",
@@ -145,14 +153,14 @@ def test_ignored_columns_are_named_if_there_is_no_action():
     assert read("Domain;Aktion\na.example;sperren")[0] == [1]
 
 
-@pytest.mark.parametrize("word", ["ID", "No", "To", "Partners", "17", "17,,", "17\t\t", "192.0.2.x", "10.x.x.x"])
+@pytest.mark.parametrize("word", ["ID", "id", "no", "Partners", "17", "17,,", "17\t\t", "192.0.2.x", "10.x.x.x"])
 def test_title_or_row_number_is_no_entry(word):
     assert read(f"{word}\n{PLAIN_LIST}") == ([1], PLAIN_ENTRIES)
 
 
 def test_top_level_domains_and_wide_networks_can_be_listed():
-    named, entries = read("de\n.gov\nEDU OK\nunknown\n10 OK\n17.*\n163.com")
-    assert (named, list(entries)) == ([1], ["de", "gov", "edu", "unknown", "10.0.0.0/8", "17.0.0.0/8", "163.com"])
+    named, entries = read(".de\n*.gov\nEDU OK\nunknown\n10 OK\n17.*\n163.com")
+    assert (named, list(entries)) == ([], ["de", "gov", "edu", "unknown", "10.0.0.0/8", "17.0.0.0/8", "163.com"])
 
 
 @pytest.mark.parametrize("separator", ",;\t")

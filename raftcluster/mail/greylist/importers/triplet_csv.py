@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import lru_cache
 from itertools import compress
 from pathlib import Path
@@ -72,7 +73,7 @@ def read(sources: list[str], config: Path | None, progress: Callable[[str], None
 
 def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
     """Add the triplets of one file. Without a header, its columns are in the order of `_TITLES`."""
-    sheet = Sheet(lines, source, _TITLES, ["client", *_ADDRESSES], _is_client, separators="\t;,| ")
+    sheet = Sheet(lines, source, _TITLES, ["client", *_ADDRESSES], _is_triplet, separators="\t;,| ")
     if any(MAGIC in line for _, line in sheet.top):
         raise Rejected(f"{source} is a raftcluster export", subject=source, remedy="use `greylist import` to read it")
     if titles := sum(number < sheet.header_line for number, _ in sheet.top):
@@ -140,12 +141,13 @@ def _address(cell: str) -> bytes:
     return (cell[:-1].rpartition("<")[2] if cell.endswith(">") else cell).encode()
 
 
-def _is_client(word: str) -> bool:
-    try:
-        _client(word)
-    except ROW_ERRORS:
-        return False
-    return True
+def _is_triplet(cells: list[str]) -> bool:
+    """Return True for cells with a client and a mail address. A title may have either."""
+    for cell in cells:
+        with suppress(*ROW_ERRORS):
+            _client(cell)
+            return "@" in "".join(cells)
+    return False
 
 
 @lru_cache(maxsize=4_096)

@@ -56,7 +56,7 @@ _VERDICT: Final = re.compile(
     r"|ok|gr[ae]ylist\w*|opt-\w+|check_\w+)\b",
     re.IGNORECASE,
 )
-"""Matches a word that says what to do with mail. Where an action would be overlooked, it makes the file ambiguous."""
+"""Matches a word that says what to do with mail. In a column that would be ignored, it makes a sheet ambiguous."""
 _CONTINUATION: Final = re.compile(rf"\s+(?:(?:ok|permit|\w*grey\w*)(?=\s|$)|{_POSTFIX_ACTION.pattern})", re.IGNORECASE)
 """Matches an indented line that continues the previous one, as in Postfix.
 
@@ -174,7 +174,7 @@ def parse(
             if cells:
                 written, action, comment = _from_row(sheet.by_column(cells))
             else:
-                written, separator, action, comment = _split(line)
+                written, separator, action, comment = _split(line, effect)
                 if conditions or written.lower() in ("if", "endif"):
                     conditions = max(0, conditions + (written.lower() == "if") - (written.lower() == "endif"))
                     raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
@@ -185,7 +185,8 @@ def parse(
                     lacks_header = lacks_header or sheet.error(number, problem, remedy)
                     raise Rejected(problem, remedy=remedy)
             own = _effect(action.lower(), effect) if action else effect
-            is_word = (bool(cells) or not action) and _check_word(_unquote(written))
+            if cells or not action:
+                _refuse_single_word(_unquote(written))
             for kind, pattern in _new_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
@@ -199,9 +200,6 @@ def parse(
                     why := list_warning(kind, pattern if is_expression else _unquote(written))
                 ):
                     on_warning(SkippedLine(number, shown, why))
-            if is_word:
-                why = "this single word is taken as a top-level domain; if it is a title, put # before it"
-                on_warning(SkippedLine(number, shown, why))
         except Rejected as error:
             skipped.append(SkippedLine(number, shown, str(error)))
             if not (conditions or written.lower() == "endif" or written[:1] == "!" or _POSTFIX_ACTION.match(action)):
@@ -242,7 +240,18 @@ def _named_in(name: str) -> list[str]:
 
 def _find_header(lines: list[str], name: str, about: str) -> Sheet:
     titles = {"pattern": f"pattern entry|{_PATTERN_TITLES[about]}", **_OTHER_TITLES}
-    return Sheet(lines, name, titles, ["pattern"], _is_pattern)
+    return Sheet(lines, name, titles, ["pattern"], _is_entry)
+
+
+def _is_entry(cells: list[str]) -> bool:
+    """Return True for cells that have a pattern, or a top-level domain and its action."""
+    return any(_is_pattern(cell.split()[0]) for cell in cells) or any(map(_is_verdict, cells[1:2]))
+
+
+def _is_verdict(cell: str) -> bool:
+    """Return True for a cell such as `blocked` or `REJECT spam`, but not for `Block & Sons`."""
+    found = _VERDICT.match(cell)
+    return found is not None and (found[0] == cell or found[0].isupper())
 
 
 def _is_pattern(word: str) -> bool:
@@ -259,11 +268,13 @@ def _rows(sheet: Sheet, effect: str, on_warning: Callable[[SkippedLine], None]) 
 
     def check(number: int, cells: list[str]) -> None:
         for at, cell in enumerate(cells):
-            found = at in ignored and _VERDICT.match(cell)
-            if found and (found[0] == cell or found[0].isupper()):
-                if not _is_action(cell) or _effect(cell.lower(), effect) != effect:
-                    problem = f"{cell!r:.40} may be an action, but no column has the title action"
-                    raise sheet.error(number, problem, f"give that title to column {at + 1}, or to an empty one")
+            if (
+                at in ignored
+                and _is_verdict(cell)
+                and not (_is_action(cell) and _effect(cell.lower(), effect) == effect)
+            ):
+                problem = f"{cell!r:.40} may be an action, but no column has the title action"
+                raise sheet.error(number, problem, f"give that title to column {at + 1}, or to an empty one")
 
     if ignored and sheet.ignored_titles:
         check(sheet.header_line, sheet.titles)
@@ -283,17 +294,16 @@ def _from_row(row: dict[str, str]) -> tuple[str, str, str]:
     return written, row.get("action", "").partition("#")[0].strip(), row.get("comment", "")
 
 
-def _split(line: str) -> tuple[str, str, str, str]:
+def _split(line: str, effect: str) -> tuple[str, str, str, str]:
     """Return the pattern of a line, the comma or semicolon after it if there is one, the action and the comment."""
     found = _LINE.fullmatch(line)
     assert found is not None, "the grammar covers every line that is no comment"
     written, gap, action, comment = found.groups("")
     separator = gap.strip()[:1]
     action = action.strip().strip(' \t,;"')
-    # Published lists of networks have lines such as `192.0.2.0/24 ; SBL123`.
-    is_note = separator == ";" and action[:1].isalpha() and ";" not in action and not _VERDICT.search(action)
-    if is_note and not _is_action(action) and _NUMERIC.fullmatch(written) and not written.isdecimal():
-        return written, separator, "", action
+    # Published blocklists have lines such as `192.0.2.0/24 ; SBL123`. With this effect, such a line exempts nobody.
+    if effect == rules.GREYLIST and gap == " ; " and ";" not in action and not _is_action(action):
+        return written, "", "", action
     return written, separator, action, comment
 
 
@@ -310,20 +320,17 @@ def _header_remedy(line: str, separator: str) -> str:
     """Suggest a header that fits a row."""
     titles: list[str] = []
     for cell in split_cells(line, separator):
-        title = "pattern" if _is_pattern(cell) else "action" if _VERDICT.match(cell) else "comment"
+        title = "pattern" if _is_pattern(cell) else "action" if _is_verdict(cell) else "comment"
         titles.append(title if cell and title not in titles else "other")
     header = separator.join(titles if "pattern" in titles else ["pattern", "action", "comment"])
     return f"write one entry per line and # before a comment, or begin the file with a header such as {header}"
 
 
-def _check_word(written: str) -> bool:
-    """Return True for a single word that is taken as a top-level domain. Raises `Rejected` for other single words."""
-    if not _WORD.fullmatch(written):
-        return False
-    if written.isascii() and written.islower():
-        return True
-    meant = f"the network, write {written}.*" if written.isdecimal() else f"the top-level domain, write .{written}"
-    raise Rejected("it may be a title or the number of a row", remedy=f"put # before it; for {meant:.100}")
+def _refuse_single_word(written: str) -> None:
+    """Raise `Rejected` for a word such as `id` or `17`, which would match a top-level domain or a whole /8."""
+    if _WORD.fullmatch(written):
+        meant = f"the network, write {written}.*" if written.isdecimal() else f"the top-level domain, write .{written}"
+        raise Rejected("it may be a title or the number of a row", remedy=f"put # before it; for {meant:.100}")
 
 
 def _new_patterns(written: str, about: str) -> list[tuple[str, str]]:
