@@ -415,6 +415,11 @@ def look_up(tables: list[str], *keys: str) -> str:
     return ""
 
 
+def distinct_targets(alias: str) -> str:
+    """Return an alias's value without comments, brackets and repetitions, which SQL and LDAP tables may have."""
+    return ", ".join(dict.fromkeys(re.findall(r"[^\s,<>]+", re.sub(r"\([^()]*\)", " ", alias.lower()))))
+
+
 def is_listed(domain: str, items: list[str]) -> bool:
     """Return whether one of Postfix's lists has an ASCII domain, in either spelling. The first match decides."""
     spellings = {domain}
@@ -476,12 +481,12 @@ class Postfix:
         if virtual:
             origin = "".join(self._list("myorigin")).lower()
             keys = [address, name, f"@{spelled}"] if is_local or domain == origin else [address, f"@{spelled}"]
-            target = look_up(virtual, *keys) or address
+            target = distinct_targets(look_up(virtual, *keys)) or address
             target = name + target if target.startswith("@") else target if "@" in target else f"{target}@{origin}"
             if target.lower() != address:
                 return target
         if is_local and "".join(self._list("local_transport")).startswith("local"):
-            target = look_up(self._list("alias_maps"), name).removeprefix("\\") or address
+            target = distinct_targets(look_up(self._list("alias_maps"), name)).removeprefix("\\") or address
             target = target if "@" in target else f"{target}@{spelled}"
             if target.lower() != address:
                 return target

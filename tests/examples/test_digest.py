@@ -202,12 +202,14 @@ def test_backup_mx_sends_a_digest_once_the_primary_has_checked_its_aliases(three
 @pytest.mark.root
 def test_only_addresses_that_lead_to_one_person_get_a_digest(site, main_cf, caplog):
     people = {"root": "ann", "postmaster": "root", "self": "self", "escaped": "\\ann", "full": "Bob+x@example.org"}
+    people |= {"twice": "ann,Ann,", "named": "<ann@example.org> (Ann Berg)"}
     others = {
         "pipe": "|/usr/bin/list-manager",
         "quoted": '"|/usr/bin/list-manager post"',
         "file": "/var/mail/archive",
         "included": ":include:/etc/members",
         "team": "ann, bob",
+        "spaced": "ann bob",
         "indirect": "team",
         "abroad": "ann@example.net",
         "loop": "pool",
