@@ -77,9 +77,8 @@ class Sheet:
             may_be_header = not is_comment and all(each in places for each in required)
             # A further title, such as `Tel.No`, may look like data.
             is_header = may_be_header and len(places) > 1 and not self.header_line
-            if not (is_comment or is_header) and is_data(
-                [each for each in cells if each and _normal(each) not in known]
-            ):
+            unknown = [each for each in cells if each and _normal(each) not in known]
+            if not (is_comment or is_header) and is_data(unknown):
                 break
             # A title may be a known word too, but has fewer cells than the header.
             rank = (len(places), sum(map(bool, cells)))

@@ -108,6 +108,7 @@ def test_cells_without_a_header_are_not_guessed(about, row, header):
         ("client", "Domain,Comment\npartner.example,greylist", "partner.example"),
         ("client", "#,Network,Prefix\n1,198.51.100.0,24", "198.51.100.0/24"),
         ("client", "Domain,Status\npartner.example,OK\n#old.example,OK\nDomain,Status", "partner.example"),
+        ("client", "Domain;Firm;Whitelist\npartner.example;Partner Ltd;x", "partner.example"),
         ("client", "IP\n192.0.2.7 # ours", "192.0.2.7/32"),
         ("sender", "Email,First,Last,Phone\nanna@partner.example,Anna,Berg,555-1234", "anna@partner.example"),
     ],

@@ -245,7 +245,8 @@ def _find_header(lines: list[str], name: str, about: str) -> Sheet:
 
 def _is_entry(cells: list[str]) -> bool:
     """Return True for cells that have a pattern, or a top-level domain and its action."""
-    return any(_is_pattern(cell.split()[0]) for cell in cells) or any(map(_is_verdict, cells[1:2]))
+    has_action = len(cells) == 2 and cells[0].islower() and _is_verdict(cells[1])
+    return has_action or any(_is_pattern(cell.split()[0]) for cell in cells)
 
 
 def _is_verdict(cell: str) -> bool:
@@ -268,11 +269,8 @@ def _rows(sheet: Sheet, effect: str, on_warning: Callable[[SkippedLine], None]) 
 
     def check(number: int, cells: list[str]) -> None:
         for at, cell in enumerate(cells):
-            if (
-                at in ignored
-                and _is_verdict(cell)
-                and not (_is_action(cell) and _effect(cell.lower(), effect) == effect)
-            ):
+            is_overlooked = at in ignored and _is_verdict(cell)
+            if is_overlooked and not (_is_action(cell) and _effect(cell.lower(), effect) == effect):
                 problem = f"{cell!r:.40} may be an action, but no column has the title action"
                 raise sheet.error(number, problem, f"give that title to column {at + 1}, or to an empty one")
 
