@@ -7,7 +7,7 @@ attributes that a wrapper forwards with `__getattr__`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol, TypeGuard
 
 from raftcluster.codec import Value
@@ -15,7 +15,7 @@ from raftcluster.consensus.operations import Result
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.machine import StateMachine, Tables
 
-RunCommands = Callable[[Callable[[Value, Tables, int], Value], list[Value], Tables, int], list[Result]]
+RunCommands = Callable[[Callable[[Value, Tables, int], Value], Sequence[Value], Tables, int], list[Result]]
 """The applier's loop: it calls a machine's `apply` with each command, and returns one result for each."""
 
 
@@ -37,7 +37,7 @@ class TakesBatches(StateMachine, Protocol):
 class RunsWatched(StateMachine, Protocol):
     """A machine that wraps the applier's command loop (`RunCommands`), so that it can time a whole operation."""
 
-    def run_watched(self, run: RunCommands, commands: list[Value], tables: Tables, time: int) -> list[Result]:
+    def run_watched(self, run: RunCommands, commands: Sequence[Value], tables: Tables, time: int) -> list[Result]:
         """Apply the commands of one operation by calling `run`, and return its results."""
 
 

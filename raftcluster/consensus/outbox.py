@@ -82,12 +82,15 @@ class Outbox:
         pending.answers.append((ident, on_answer))
         return True
 
-    def add(self, operation: Operation, on_answer: Answer, *, is_held: bool = False) -> None:
+    def add(
+        self, operation: Operation, on_answer: Answer, *, is_held: bool = False, may_use_columns: bool = False
+    ) -> None:
         """Queue `operation` for sending, with `on_answer` as its waiter. None of its ids may already be pending.
 
-        If `is_held`, it is not sent before `release`. Raises `Rejected` for an operation that cannot be sent.
+        If `is_held`, it is not sent before `release`. `may_use_columns` is passed to `encode_operation`. Raises
+        `Rejected` for an operation that cannot be sent.
         """
-        packed = operations.encode_operation(operation)
+        packed = operations.encode_operation(operation, may_use_columns=may_use_columns)
         ident = operation.id
         ids = operations.split_ids(ident) if len(ident) > ID_BYTES else ()
         pending = Pending(packed, len(operation.commands), ids)

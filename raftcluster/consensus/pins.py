@@ -43,9 +43,8 @@ def use_substitutes(operation: Operation, running_schema: int) -> None:
 
     `operation` is modified in place. A malformed pin has no effect.
     """
-    commands = operation.commands
-    match commands[0]:
-        case [verb, list(places)] if verb == _PIN:
+    match operation.commands:
+        case list([[verb, list(places)], *_]) as commands if verb == _PIN:
             for place in places:
                 match place:
                     case [int(position), schema, substitute] if 0 < position < len(commands):

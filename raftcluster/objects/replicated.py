@@ -11,6 +11,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
+from raftcluster.internal.machines.call_columns import CallColumns
 from raftcluster.machine import Tables
 from raftcluster.objects.context import Context
 from raftcluster.objects.decorator_order import refuse_hidden_methods
@@ -173,6 +174,10 @@ class Replicated:
     def _for_operation(self, tables: Tables, time: int) -> Apply:
         """Return an `apply` function for the commands of one operation, which does their shared setup only once."""
         return self._definition.for_operation(tables, time)
+
+    def _for_columns(self, calls: CallColumns, tables: Tables, time: int) -> Apply | None:
+        """Like `_for_operation`, but the function takes one of the `rows` of `calls`. None if that would not do."""
+        return self._definition.for_columns(calls, tables, time)
 
     def tick(self, tables: Tables, time: int) -> None:
         """Do nothing. The leader removes expired rows with commands, which also works in an idle cluster."""

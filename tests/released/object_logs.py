@@ -2,8 +2,8 @@
 
 `record` runs it under that release. The commands are those that handles and the node itself send while every command of
 the `objects.modules` is called. Each object gets a second log, which has nonsense before each command, and a third, in
-which the commands are pinned to a schema. A log is kept if it executes code or gets a rejection that no log of an
-earlier release does.
+which the commands are pinned to a schema. In a fourth, they come in bursts, which travel as columns. A log is kept if
+it executes code or gets a rejection that no log of an earlier release does.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import pytest
 from raftcluster import Node
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import Incomplete
+from raftcluster.internal.machines.call_columns import LEAST_CALLS, CallColumns
 from raftcluster.testing import Cluster
 from tests.released import later_objects, objects
 from tests.released.later_objects import DAYS, Holidays, Letters, Stock
@@ -178,6 +179,18 @@ def _pinned(name: str, schema: int, commands: Commands) -> Log:
     return name, entries
 
 
+def _in_bursts(name: str, commands: Commands, random: Random) -> Log:
+    """Return a log that has each call of a handle many times in columns, after a spoilt copy of these columns."""
+    entries = []
+    for index, (time, command) in enumerate(commands, FIRST_INDEX):
+        operations = [[command]]
+        if _of_handles([(time, command)]) and (columns := CallColumns.of([command] * LEAST_CALLS)):
+            operations = [spoilt(columns.to_plain(), random), columns.to_plain()]
+        packed = [pack([name, index.to_bytes(8) + n.to_bytes(8), index, each]) for n, each in enumerate(operations)]
+        entries.append(entry(time, packed))
+    return name, entries
+
+
 def record(file: Path) -> None:
     """Write the logs that are kept to `file`."""
     logging.disable()  # Some commands make an object fail, which is a result, too.
@@ -193,6 +206,7 @@ def record(file: Path) -> None:
             to_log(name, _repeated(commands)),
             to_log(name, _with_nonsense(commands, random)),
             _pinned(name, schemas[name], commands),
+            _in_bursts(name, commands, random),
         )
         for log in logs:
             recording, reached = covering(make, *with_features(log))
