@@ -51,7 +51,7 @@ def destroy(
     Also deletes held mail and firewall rules, and uninstalls raftcluster where it was installed by `push`. The shared
     tables are left in place, so that mail keeps flowing.
 
-    Before anything is deleted, a majority of the voters signs a proof of the destruction, called the tombstone. If
+    Before anything is deleted, the voters sign a proof of the destruction, called the tombstone. If
     a member is down, the command names it and exits with 12. Hosts that were removed earlier are not reached either.
     On each such host, use --this-host, with --keep-data unless you want to delete its data.
 

@@ -449,7 +449,7 @@ CATALOGUE: Final = {
             "warning",
             "the cluster was destroyed while this node was away (event {event_id}), as proven by {source}",
             (
-                "The cluster was destroyed while this node was away. A majority has signed the proof; "
+                "The cluster was destroyed while this node was away. The voters have signed the proof; "
                 "the node removes itself."
             ),
         ),

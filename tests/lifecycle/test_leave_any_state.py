@@ -45,8 +45,10 @@ def accepts_changes(node):
 
 
 @pytest.fixture
-def stopped_partner(tmp_path):
+def stopped_partner(tmp_path, monkeypatch):
     """Two hosts, of which mx1 was shut down in order."""
+    monkeypatch.setattr("raftcluster.membership.trust.generations.TRUST_TIMEOUT_MS", 200)
+    monkeypatch.setattr("raftcluster.membership.reconciliation.decisions.TRUST_TIMEOUT_MS", 1_000)
     with Cluster(tmp_path / "hosts", 2) as cluster:
         cluster[0].config.set("shop/color", "green")
         assert cluster[1].give_up_vote()
@@ -78,13 +80,16 @@ def test_stopped_partner_can_rejoin(stopped_partner):
 
 
 @pytest.mark.nightly
-def test_stopped_partner_is_not_removed_during_an_upgrade(tmp_path):
+def test_both_of_two_voters_must_sign_during_an_upgrade(tmp_path):
     with older_version(CONSISTENT_RESULTS), Cluster(tmp_path, 2) as cluster:
         assert cluster[1].give_up_vote()
         cluster.stop(1)
         with pytest.raises(TryAgain, match="needs both hosts") as refused:
             cluster[0].members.remove("mx1")
         assert "members remove" not in refused.value.remedy
+        for keep_data in (False, True):
+            with pytest.raises(TryAgain, match="to sign the tombstone; down: mx1"):
+                cluster[0].destroy("test", every_node=True, keep_data=keep_data)
 
 
 @pytest.mark.nightly

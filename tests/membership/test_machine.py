@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import FrameError, Rejected
+from raftcluster.internal.machines.confinement import Confinement
 from raftcluster.membership.state.member_commands import EXPIRED_TOKEN_RETENTION_MS, MAX_TOKEN_LIFETIME
 from raftcluster.membership.state.records import SCHEMA
 from raftcluster.membership.state.tables import MAX_INVITATIONS, MAX_OLD_GENERATIONS, ClusterTables
@@ -14,6 +15,7 @@ from raftcluster.membership.trust.generations import (
     COLLECT_TIMEOUT_MS,
     MAX_OUTDATED_MS,
     RETIRE_TIMEOUT_MS,
+    TRUST_TIMEOUT_MS,
     expected_manifest,
 )
 from tests.membership.cluster_states import (
@@ -317,6 +319,24 @@ def test_removing_one_of_two_voters_requires_both_signatures() -> None:
     log.switch("n2")
     log.apply("retire", 3)
     assert list(log.head().voters) == ["n2"]
+
+
+def test_removed_one_of_two_voters_is_awaited_only_until_the_deadline() -> None:
+    log = voter_and_learner()
+    log.apply("promoted", "n2")
+    log.amend()
+    log.apply("removed", "n1")
+    log.apply("csr", 3, "n2", b"csr-n2")
+    log.mint()
+    log.time += TRUST_TIMEOUT_MS
+    assert log.refused("switch", 3) == "out-of-order", "nobody has endorsed it"
+    log.trust("n2")
+    during_upgrade = Confinement(is_read=False)
+    during_upgrade.has_consistent_results = False
+    with during_upgrade:
+        assert log.refused("switch", 3) == "out-of-order"
+    log.apply("switch", 3)
+    assert list(log.view.live()) == list(log.head().voters) == ["n2"]
 
 
 def test_dead_learner_does_not_block_the_removal_of_another_member() -> None:

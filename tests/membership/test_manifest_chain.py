@@ -121,7 +121,13 @@ def test_manifest_not_signed_by_a_majority_is_rejected(
 
 @pytest.mark.parametrize(
     ("voters", "endorsers", "is_valid"),
-    [(["n1"], ["n1"], True), (["n1"], ["n2"], False), (["n1", "n2"], ["n1"], False), (["n9"], ["n1"], False)],
+    [
+        (["n1"], ["n1"], True),
+        (["n1"], ["n2"], False),
+        (["n1", "n2"], ["n1"], False),
+        (["n1", "n9"], ["n1"], False),
+        (["n9"], ["n1", "n9"], False),
+    ],
 )
 def test_one_of_two_voters_can_endorse_only_that_the_other_is_dropped(
     chain: list[ManifestLink], voters: list[str], endorsers: list[str], is_valid: bool
@@ -131,6 +137,11 @@ def test_one_of_two_voters_can_endorse_only_that_the_other_is_dropped(
         assert manifest_chain.verify(links, cluster_id=CLUSTER).generation == 6
     else:
         assert refusal_code(links) == "chain-unendorsed"
+
+
+def test_amendment_needs_both_of_two_voters(chain: list[ManifestLink]) -> None:
+    amendment = make_link(chain[-1].content().generation, ["n1"], chain[-1], ["n1"], rooted=False)
+    assert refusal_code([*chain, amendment]) == "chain-unendorsed"
 
 
 def test_signatures_copied_from_another_manifest_are_rejected(chain: list[ManifestLink]) -> None:

@@ -26,6 +26,7 @@ from typing import Final, Self
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError
 from raftcluster.events.log import files, read
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.membership.state.records import TableRow, rejected
@@ -184,10 +185,11 @@ class Tombstone:
 def signatures_awaited(view: ClusterView, voters: Collection[str]) -> int:
     """Return how many signatures the members collect before they act. `voters` are the Raft engine's voters.
 
-    They wait for a majority, which every release accepts, unless one of two voters is away for a planned stop.
+    They wait for a majority, unless one of two voters is away for a planned stop. Even then they do while a member may
+    run release 2.0, which accepts no less.
     """
     named = len(view.chain_voters())
-    return 1 if named == 2 and view.away(voters) else majority(named)
+    return 1 if named == 2 and view.away(voters) and CONSISTENT_RESULTS in view.enabled else majority(named)
 
 
 def signature(key: bytes, statement: bytes) -> list[bytes]:

@@ -708,7 +708,7 @@ def _switch(tables: WritableClusterTables, time: int, number: int) -> Value:
     pending = tables.check_pending(number)
     if pending.phase == "switch":
         return None
-    if has_consistent_results() and can_drop_partner(tables.chain_voters(), pending):
+    if has_consistent_results() and can_drop_partner(tables.chain_voters(), pending, time):
         enter_switch(tables, time, pending)
         return None
     if pending.phase != "trust" or not is_endorsed(tables.chain_voters(), pending.endorsements):
@@ -719,9 +719,12 @@ def _switch(tables: WritableClusterTables, time: int, number: int) -> Value:
     return None
 
 
-def can_drop_partner(voters: Mapping[str, bytes], pending: Generation) -> bool:
-    """Return True if the generation removes one of the chain's two `voters`, and the other one has endorsed it."""
-    if pending.phase != "trust" or not pending.leaving:
+def can_drop_partner(voters: Mapping[str, bytes], pending: Generation, time: int) -> bool:
+    """Return True if the generation removes one of the chain's two `voters`, and may do without its endorsement.
+
+    A partner that is up endorses as usual, so it has until the deadline of the phase.
+    """
+    if pending.phase != "trust" or not pending.leaving or time - pending.minted < TRUST_TIMEOUT_MS:
         return False
     return is_endorsed_by_survivor(voters, Manifest.unpack(pending.manifest).voters, pending.endorsements)
 

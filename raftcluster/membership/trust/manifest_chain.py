@@ -110,7 +110,8 @@ def _check_succession(previous_link: ManifestLink, link: ManifestLink) -> None:
         raise _broken(manifest, "amends another generation")
     endorser_ids = endorsers(link, previous)
     needed = majority(len(previous.voters))
-    if len(endorser_ids) < needed and not is_endorsed_by_survivor(previous.voters, manifest.voters, endorser_ids):
+    drops_partner = bool(link.root) and is_endorsed_by_survivor(previous.voters, manifest.voters, endorser_ids)
+    if len(endorser_ids) < needed and not drops_partner:
         raise rejected(
             "chain-unendorsed",
             f"generation {manifest.generation} is endorsed by {len(endorser_ids)} of {len(previous.voters)} previous "

@@ -116,14 +116,13 @@ def is_endorsed(voters: Collection[str], endorsers: Collection[str]) -> bool:
 
 
 def is_endorsed_by_survivor(voters: Collection[str], next_voters: Collection[str], endorsers: Collection[str]) -> bool:
-    """Return True if a manifest drops one of two `voters`, and the other one is among `endorsers`.
+    """Return True if a manifest keeps one of two `voters`, names no other, and that voter is among `endorsers`.
 
     That is enough, or a partner that was switched off could never be removed. The two voters cannot drop each other,
     because a node endorses only what is committed, and a voter commits alone only after its partner has lost its vote.
     Nor does a thief gain by it: a node that still knows both voters would link with the stolen key anyway.
     """
-    survivors = set(voters) & set(next_voters)
-    return len(voters) == 2 and len(survivors) == 1 and survivors <= set(endorsers)
+    return len(voters) == 2 and len(next_voters) == 1 and set(next_voters) <= set(voters) & set(endorsers)
 
 
 def are_signatures(signatures: Mapping[Value, Value]) -> bool:
