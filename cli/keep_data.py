@@ -12,7 +12,7 @@ from raftcluster.cli import output
 from raftcluster.cli.app import how_to_start, load_app
 from raftcluster.cli.common import author, confirmed, control, data_directory, fail, host_state, progress
 from raftcluster.cli.destroy_plan import cluster_plan
-from raftcluster.errors import Incomplete, NotRunning, RaftclusterError, Rejected
+from raftcluster.errors import NotRunning, RaftclusterError, Rejected
 from raftcluster.internal.private import internals
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle import host_teardown, leaving, teardown_watch
@@ -37,8 +37,6 @@ def dismantle(confirm: str | None, *, every_node: bool, dry_run: bool, app: str 
                 progress(cluster_plan(control().teardown.plan(keep_data=True), in_full=False))
             name = confirmed(confirm)
             event_id = control().destroy(name, every_node=every_node, keep_data=True, reason=reason, author=author())
-    except Incomplete as error:  # The report at the end names the members that have still not confirmed.
-        event_id = error.subject
     except RaftclusterError as error:
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node"

@@ -19,7 +19,6 @@ from raftcluster.assembly.remote_cluster import CALLS, HostState
 from raftcluster.assembly.restarts import Restarter, read_own_view
 from raftcluster.codec import Value
 from raftcluster.errors import (
-    Incomplete,
     InProgress,
     OutcomeUnknown,
     RaftclusterError,
@@ -199,10 +198,7 @@ class ClusterSteps:
             raise unreached_error(missing, event_id)
 
     def _commit_dismantling(self, confirm: str, reason: str, author: str) -> str:
-        try:
-            return self._node.destroy(confirm, every_node=True, keep_data=True, reason=reason, author=author)
-        except Incomplete as error:  # The silent members may still confirm.
-            return error.subject
+        return self._node.destroy(confirm, every_node=True, keep_data=True, reason=reason, author=author)
 
     def leave(self, *, confirm: str = "", reason: str = "", author: str = "") -> None:
         """Implement `ClusterHost.leave`."""

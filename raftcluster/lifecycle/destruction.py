@@ -47,7 +47,7 @@ from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.teardown_steps import Step, describe, from_notes, other_steps, removal
 from raftcluster.lifecycle.teardown_watch import unreached_error
-from raftcluster.membership.api import POLL_INTERVAL, administer, check_note, facts_of, read
+from raftcluster.membership.api import PING_TIMEOUT, POLL_INTERVAL, administer, check_note, facts_of, read
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.state.records import Member, rejected
@@ -75,7 +75,7 @@ UNREACHED: Final = (
     f"otherwise, on that host, {CLEARING_ADVICE}"
 )
 REACH_SECONDS: Final = 2.0
-"""How long `destroy` waits for all members to answer a ping. That is enough to replace a link."""
+"""How long `destroy` waits for a member that has no link. That is enough to replace a link."""
 QUORUM_SECONDS: Final = 5.0
 """How long a node must be without a quorum before it may be torn down alone.
 
@@ -142,8 +142,10 @@ class ClusterDestruction:
             Rejected: The cluster has a different name, or there are other members and `every_node` is not set.
             TryAgain: Too few of the members that must sign the tombstone are up (code `endorsement-needed`).
             Incomplete: The decision is committed, but some members did not answer. The `subject` is the event's id.
+                Never raised with `keep_data`: the other hosts go on running, and tell such a member on its return.
         """
         view = read(self._host)
+        silent: set[str] = set()
         if view.destruction is not None and confirm == facts_of(view).name:
             event_id = view.destruction.event_id  # The other members may be gone by now, so do not ask for a quorum.
             silent = view.live().keys() - self._quorum().up
@@ -151,7 +153,6 @@ class ClusterDestruction:
             if confirm == facts_of(view).name and (earlier := self._finished_leave()):
                 return earlier
             self.plan(keep_data=True)  # It raises if a member cannot keep its data.
-            silent = self._silent_members()
             command = ["dismantle", str(uuid.uuid4()), confirm, every_node, reason]
             event_id = str(administer(self._host, command, author, reason))
         else:
@@ -165,6 +166,8 @@ class ClusterDestruction:
             outcome = "keep" if view.is_dismantled else "delete"
             text = f"cluster {confirm} is already being destroyed, and its members {outcome} their data"
             raise rejected("destroyed", text, subject=confirm)
+        if keep_data:
+            return event_id
         silent.difference_update(view.destruction.recorded if view.destruction else ())
         if names := sorted(each.name for each in view.live().values() if each.node_id in silent):
             raise unreached_error(names, event_id)
@@ -174,7 +177,11 @@ class ClusterDestruction:
         """Return the ids of the members that answer no ping. After the decision, the node may close at any moment."""
         members = set(read(self._host).live())
         since = time.monotonic()
-        while (silent := members - self._answered_since(since)) and time.monotonic() - since < REACH_SECONDS:
+        while silent := members - self._answered_since(since):
+            # A member that has a link may only be busy.
+            patience = REACH_SECONDS if silent.isdisjoint(self._quorum().up) else PING_TIMEOUT
+            if time.monotonic() - since >= patience:
+                break
             threading.Event().wait(POLL_INTERVAL)
         return silent
 

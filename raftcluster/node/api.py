@@ -590,7 +590,8 @@ class CoreNodeApi(Closing):
             OutcomeUnknown: The decision may have been committed.
             Incomplete: The decision is committed, but the members that the message names did not answer. They keep
                 their data and keys until they reach another host's node, or until you call `destroy_host` there. The
-                error's `subject` is the event's id.
+                error's `subject` is the event's id. With `keep_data` the other hosts go on running and tell such a
+                member on its return, so this is not raised.
         """
         return self._membership.destruction.destroy(
             confirm,

@@ -125,6 +125,11 @@ def test_destroy_does_not_follow_symlinks(tmp_path: Path) -> None:
     assert (foreign / "file").read_text() == "It stays."
 
 
+def test_busy_member_does_not_count_as_down(three: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcluster.lifecycle.destruction.REACH_SECONDS", 0.0)  # No ping is answered that soon.
+    assert three.nodes[0].destroy("test", every_node=True)
+
+
 def test_node_that_was_offline_during_destroy_wipes_itself_on_restart(three: Cluster, tmp_path: Path) -> None:
     away = three.path(2)
     cluster_id = three.nodes[2].cluster_id

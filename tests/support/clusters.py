@@ -38,12 +38,17 @@ def join_with_retries(path: Path, **how: Any) -> None:
     eventually(attempt, SECONDS, f"{path.name} is let in")
 
 
-def destroy_without(node: Node, absent: str, **options: Any) -> str:
-    """Destroy the cluster while the member `absent` is down, which the call must report. Return the event's id."""
+def destroy_without(node: Node, absent: str, *, keep_data: bool = False) -> str:
+    """Destroy the cluster while the member `absent` is down, and return the event's id.
+
+    The call must report that member, unless the hosts keep their data and so can tell it later.
+    """
+    if keep_data:
+        return node.destroy("test", every_node=True, keep_data=True)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("raftcluster.lifecycle.destruction.REACH_SECONDS", 0.2)
         with pytest.raises(Incomplete, match=f"data and keys: .*{absent}") as caught:
-            node.destroy("test", every_node=True, **options)
+            node.destroy("test", every_node=True)
     return caught.value.subject
 
 
