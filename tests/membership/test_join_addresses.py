@@ -72,6 +72,19 @@ def test_join_fails_if_a_member_hostname_cannot_be_resolved(first: Node, tmp_pat
     assert hosts(first) == {"p": "p.invalid", "q": "q.invalid"}
 
 
+def test_member_that_is_down_needs_no_name(
+    first: Node, tmp_path: Path, names: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcluster.membership.joining.absent_members.COLLECT_TIMEOUT_MS", 0)
+    names |= {"p.invalid": HERE, "q.invalid": HERE, "r.invalid": HERE}
+    join_with_retries(tmp_path / "q", **join_arguments(first, "q"))
+    del names["q.invalid"]
+    progress_lines: list[str] = []
+    join_with_retries(tmp_path / "r", **join_arguments(first, "r"), progress=progress_lines.append)
+    assert "warning: r cannot look up q.invalid; correct that before q is back" in progress_lines
+    assert hosts(first).keys() == {"p", "q", "r"}
+
+
 def test_join_with_an_unresolvable_hostname_does_not_consume_the_token(
     first: Node, tmp_path: Path, names: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

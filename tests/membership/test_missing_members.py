@@ -17,6 +17,8 @@ from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
 from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
 from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.joining import admission
+from raftcluster.membership.joining.absent_members import Rotation, rotation_for_join
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.trust import generations
@@ -96,6 +98,7 @@ def test_host_joins_while_a_voter_is_down_and_the_voter_returns(
         lines: list[str] = []
         raftcluster.join(tmp_path / "new", listen=("127.0.0.1", free_ports(1)[0]), progress=lines.append, **how)
         assert "mx2 is down" in lines, "its firewall is not to blame"
+        assert "mx2 did not answer, and must return within 7 days" in lines[-1]
         with raftcluster.Node.open(tmp_path / "new", nameservers=None, outlet=None) as new:
             eventually(lambda: new.id in read(node).chain_voters() and read(node).pending is None, SECONDS)
             eventually(lambda: node.members.get("mx3").role == "voter", SECONDS)
@@ -103,6 +106,36 @@ def test_host_joins_while_a_voter_is_down_and_the_voter_returns(
             returned = cluster.start(2, ready_seconds=0)
             eventually(lambda: len(node._replica.journal.voters()) == 4, SECONDS)
             eventually(lambda: returned.config.get("written", consistency="local") == "while mx2 was down", SECONDS)
+
+
+@pytest.mark.parametrize("by_files", [False, pytest.param(True, marks=pytest.mark.nightly)])
+def test_host_joins_although_a_voter_fails_at_that_moment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, by_files: bool
+) -> None:
+    for module in (generations, decisions):
+        monkeypatch.setattr(module, "COLLECT_TIMEOUT_MS", 1_500)
+    with Cluster(tmp_path, 3) as cluster:
+        node = cluster.nodes[cluster.leader()]
+        failing = [(cluster.leader() + 1) % 3]
+
+        def decide_and_fail(*given: Any, **options: Any) -> Rotation | None:
+            rotation = rotation_for_join(*given, **options)
+            if failing:
+                cluster.stop(failing.pop())
+            return rotation
+
+        monkeypatch.setattr(admission, "rotation_for_join", decide_and_fail)
+        path, listen = tmp_path / "new", ("127.0.0.1", free_ports(1)[0])
+        if by_files:
+            raftcluster.request_certificate(path, tmp_path / "request", node="mx3", listen=listen)
+            with raftcluster.once("export"):
+                node.certs.export((tmp_path / "request").read_bytes())
+        else:
+            raftcluster.join(
+                path, address=node._mesh.address, node="mx3", token=node.members.invite("mx3"), listen=listen
+            )
+        assert "aborted" in [each.phase for each in node.certs.show().generations]
+        assert node.members.get("mx3").pins
 
 
 def test_repeated_export_waits_for_the_generation_of_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

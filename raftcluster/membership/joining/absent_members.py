@@ -13,9 +13,10 @@ from typing import NamedTuple
 
 from raftcluster.internal.error_classes import try_again
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
+from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.state.records import Member, Role
 from raftcluster.membership.state.tables import ClusterView
-from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS, busy
+from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS, MAX_OUTDATED_MS, busy
 from raftcluster.membership.trust.manifests import is_endorsed
 
 
@@ -56,6 +57,19 @@ def rotation_for_join(
         raise try_again("generation-under-way", f"{_names(starting)} has just joined, and may be starting")
     # A voter is left out only if it misses the deadline, because it may be restarting, or be linked to the leader.
     return Rotation(excluded=[learner.node_id for learner in learners], patient=not voters)
+
+
+def is_anyone_absent(view: ClusterView, quorum: Quorum) -> bool:
+    """Return True if a generation would wait for a member that has no link with this node."""
+    return bool(_absent(view, quorum, "voter") or _absent(view, quorum, "learner"))
+
+
+def left_out_warning(bundle: Bundle) -> str:
+    """Return a warning that names the members which the generation of a joiner's bundle has just left out, or ""."""
+    awaited = [member for member in bundle.members if member.role != "observer" and not member.asleep_since]
+    names = _names(member for member in awaited if 0 < member.generation < bundle.generation)
+    days = MAX_OUTDATED_MS // 86_400_000
+    return names and f"warning: {names} did not answer, and must return within {days} days, or else rejoin with a token"
 
 
 def _absent(view: ClusterView, quorum: Quorum, role: Role) -> list[Member]:

@@ -8,8 +8,9 @@
 
 If the joiner's address fails but the one that it connected from works, the latter is recorded instead. Otherwise, an
 address that does not answer only causes a warning, since the port may be opened later. A name that does not resolve is
-a reason to refuse the join. However, if it is the host name of the cluster's only member, it is replaced by the address
-that the joiner reached. In a larger cluster the name is kept, because other members may depend on it.
+a reason to refuse the join, unless its member is down: a failed host often loses its name. If it is the host name of
+the cluster's only member, it is replaced by the address that the joiner reached. In a larger cluster the name is kept,
+because other members may depend on it.
 """
 
 from __future__ import annotations
@@ -102,6 +103,8 @@ def as_member(
         if finding == UNKNOWN and len(members) == 1:
             moved = reached
             notes.append(f"{name} cannot look up {member.host}: {member.name} gets the address {sockets.text(reached)}")
+        elif finding == UNKNOWN and member.node_id not in up:
+            notes.append(f"warning: {name} cannot look up {member.host}; correct that before {member.name} is back")
         elif finding == UNKNOWN:
             obstacle = _unknown(name, member.host, f"start {member.name} with `serve --advertise ADDRESS:PORT`")
         elif finding == SILENT and member.node_id not in up:

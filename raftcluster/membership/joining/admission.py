@@ -28,6 +28,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.old_releases import OLDEST, is_too_old_product
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.membership.api import (
     DEFAULT_TOKEN_LIFETIME,
     Members,
@@ -40,7 +41,7 @@ from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining import join_protocol as protocol
-from raftcluster.membership.joining.absent_members import rotation_for_join
+from raftcluster.membership.joining.absent_members import is_anyone_absent, left_out_warning, rotation_for_join
 from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import lacking
@@ -223,6 +224,20 @@ class Admission:
         command = attributed(["begin", str(uuid.uuid4()), joiner], author, origin, reason)
         return self._begin(command, progress, lambda: self._prepare_generation(joiner, author, is_rejoining))
 
+    def despite_a_failure(self, admit: Callable[[], Bundle]) -> Bundle:
+        """Return the result of `admit`, and call it once more if a member that has just failed aborts its generation.
+
+        A link outlasts a silent host, so the first generation waits for that member. The second one does without it.
+        """
+        try:
+            return admit()
+        except TryAgain as error:
+            view = self._host.query("cluster", ClusterView.read)
+            if error.code != "aborted" or not is_anyone_absent(view, self._quorum()):
+                raise
+        with outside_once():  # The first attempt has used the caller's request id.
+            return admit()
+
     def renew(
         self, member: Member, pin: bytes, request: bytes, origin: str, progress: Progress = lambda text: None
     ) -> int:
@@ -280,6 +295,16 @@ class Admission:
                 self._replace(asked, nonce, stream, skew_s)
         self._check_joiner(asked, nonce, stream, skew_s)
         own_address = self._try_addresses(asked, stream)
+        bundle = self.despite_a_failure(lambda: self._admit_joiner(asked, stream, own_address))
+        if warning := left_out_warning(bundle):
+            stream.send({"progress": warning})
+        self._send_bundle(stream, bundle)
+        log.info(
+            "%s (%s) has joined from %s, generation %d", asked["name"], asked["node"], stream.address, bundle.generation
+        )
+
+    def _admit_joiner(self, asked: dict[str, Any], stream: TlsStream, own_address: Address | None) -> Bundle:
+        """Admit the host of the checked request `asked`, and wait for its bundle."""
         fields = ("node", "name", "host", "port", "product", "schema", "realm", "token")
         joiner = [*(asked[name] for name in fields), request_hash(asked["request"]), asked["request"]]
         origin, reason = peer_host(stream), asked.get("reason", "")
@@ -295,8 +320,7 @@ class Admission:
             raise
         if own_address is not None:
             self._members().move(self._host.id, *own_address, reason=MOVE_REASON, author=asked["name"])
-        self._send_bundle(stream, asked["node"], number, [request_fingerprint(asked["request"])])
-        log.info("%s (%s) has joined from %s, generation %d", asked["name"], asked["node"], stream.address, number)
+        return self.bundle(asked["node"], number, [request_fingerprint(asked["request"])], _progress(stream))
 
     def _try_addresses(self, asked: dict[str, Any], stream: TlsStream) -> Address | None:
         """Run the address trial, and update the request `asked` with the address to record for the joiner.
@@ -530,12 +554,12 @@ class Admission:
             number = certifying[-1].number
         else:
             number = self.renew(member, accepted_pins[-1], request, peer_host(stream), _progress(stream))
-        self._send_bundle(stream, node_id, number, {*proven, request_fingerprint(request)})
+        pins = {*proven, request_fingerprint(request)}
+        self._send_bundle(stream, self.bundle(node_id, number, pins, _progress(stream)))
         log.info("%s (%s) was readmitted from %s, generation %d", member.name, node_id, stream.address, number)
 
-    def _send_bundle(self, stream: TlsStream, node_id: str, number: int, pins: Collection[bytes]) -> None:
-        """Wait for the host's bundle, send it, and wait for the host to confirm that it has stored it."""
-        bundle = self.bundle(node_id, number, pins, _progress(stream))
+    def _send_bundle(self, stream: TlsStream, bundle: Bundle) -> None:
+        """Send the host its bundle, and wait for it to confirm that it has stored it."""
         stream.send({"bundle": bundle.message(), HASH_SEED: self._hash_seed()})
         stream.receive()
 
