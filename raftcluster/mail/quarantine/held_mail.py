@@ -245,7 +245,10 @@ class HeldMail:
             (
                 "on no member",
                 tally.lost,
-                "start the host that received them with --quarantine, or let it rejoin; or else discard them",
+                (
+                    "start the host that received them with --quarantine, or let it rejoin, "
+                    "and keep its data even if it was removed; or else discard them"
+                ),
             ),
             ("damaged on this host", self.copies.damaged(), "no linked member has an intact copy: run `verify`"),
             (

@@ -805,7 +805,7 @@ _QUARANTINE: Final = (
               fail](#link-down).
             * **On no linked member:** no member that this host reaches has them. Start the members that are down.
             * **On no member:** start the host that received them with `--quarantine`, or discard them. Otherwise the
-              alarm lasts until they expire.
+              alarm lasts until they expire. If that host was removed, keep its data, which has the only copies.
             * **Damaged on this host:** no member that this host reaches has an intact copy. Run `raftcluster verify`.
             * **On this host only:** for 30 s, this host has had the only copy. Keep its disk, and run another member
               with `--quarantine`.

@@ -385,6 +385,22 @@ def test_host_becomes_unready_when_message_replication_falls_behind(
     assert ident in store(cluster[1])
 
 
+@pytest.mark.nightly
+def test_alarm_says_that_a_removed_host_has_the_only_copy(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster[2].quarantine, "new_id", lambda: "0" * 32)  # A new message would get some time.
+    ident = hold(cluster[2], "only there")
+    wait_for_copies(cluster, ident)
+    for number in range(3):
+        cluster.stop(number)
+    for number in range(2):
+        shutil.rmtree(cluster.path(number) / "quarantine")
+        cluster.start(number, ready_seconds=0)
+    eventually(lambda: copies_alarm(cluster[0]) and cluster[0].status()["leader"], 20)
+    cluster[0].members.remove("mx2")
+    eventually(lambda: "keep its data even if it was removed" in copies_alarm(cluster[0]), 20)
+    assert cluster[0].status()["quarantine"]["missing"] == 1
+
+
 def test_lost_message_raises_an_alarm_without_affecting_readiness(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
