@@ -11,6 +11,7 @@ This module is pure: it uses no clock and does no I/O.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
@@ -22,8 +23,13 @@ from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.storage.ports import Row
 
-_ONE_RESULT_START: Final = pack([[DONE, None]])[:-1]
-_PAIR_START: Final = pack([None, None])[:1]
+_STARTS_WITH_TEXTS: Final = (
+    pack([FAILED, None])[:-1],
+    pack([REJECTED, None, None, None, None])[:-4],
+    pack([DONE, [None, None]])[:-2],
+)
+"""How the packed results begin that may have texts: a failure, a rejection, and the pair that a batch returns."""
+_MAY_HAVE_TEXTS: Final = re.compile(b"|".join(map(re.escape, _STARTS_WITH_TEXTS)))
 
 
 def comparable(table: str, rows: list[Row]) -> list[Row]:
@@ -46,8 +52,9 @@ def _without_texts(key: bytes, value: bytes) -> bytes:
 
 def _outcomes(packed: bytes) -> bytes:
     """Return packed results without their texts."""
-    # Most commands succeed and are no batch. Not unpacking their results keeps a round cheap under load.
-    if packed.startswith(_ONE_RESULT_START) and not packed.startswith(_PAIR_START, len(_ONE_RESULT_START)):
+    # Most commands succeed and are no batch. Unpacking all their results would stall the tick thread in each round.
+    # A match inside a value is harmless, because packing the results again gives the same bytes.
+    if not _MAY_HAVE_TEXTS.search(packed):
         return packed
     try:
         results: Iterable[Value] = unpack(packed, limit_bytes=limits.VALUE_BYTES)
