@@ -23,6 +23,7 @@ from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
 from raftcluster.mail.greylist.machine.settings import NAMES
 from raftcluster.mail.quarantine.machine import BATCH_MESSAGES, HAND_OVER_MS
 from raftcluster.membership.state.tables import MAX_INVITATIONS
+from raftcluster.membership.trust.generations import TRUST_TIMEOUT_MS
 from raftcluster.notifications import machine as notifications_machine
 from tests.long.fuzz.surfaces.cluster import FACTS, FOUNDER, GENESIS
 from tests.long.fuzz.surfaces.lists import PATTERNS
@@ -314,7 +315,7 @@ def cluster_dismantling_too_late() -> Entries:
 
 
 def cluster_removal_of_a_stopped_partner() -> Entries:
-    """Yield the removal of one of two voters, with a `switch` before and after the other's endorsement."""
+    """Yield the removal of one of two voters, with a `switch` in each second up to the deadline."""
     log = _two_voters()
     log.apply("leaving", "id-2")
     number = log.apply("removed", "id-2")
@@ -323,7 +324,8 @@ def cluster_removal_of_a_stopped_partner() -> Entries:
     yield from ([unpack(each)] for each in log.commands)
     yield [["switch", number]]
     yield [trust_command(log.view, "id-1")]
-    yield [["switch", number]]
+    for _ in range(TRUST_TIMEOUT_MS // 1_000):
+        yield [["switch", number]]
 
 
 def notifications_escalation() -> Entries:
