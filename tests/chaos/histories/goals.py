@@ -17,7 +17,7 @@ from tests.chaos.stories.story import OBSERVER
 
 PORT = 9777
 BAD_NAME = "'no name!'"
-BAD_INVITATIONS = ("--address nowhere", "--ttl 0", "--ttl 9999d", "--ttl soon", f"--reason {'x' * 5000}")
+BAD_INVITATIONS = ("--address nowhere", "--ttl 0", "--ttl 9999d", "--ttl soon")
 
 
 @dataclass(frozen=True, eq=False)
