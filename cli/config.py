@@ -30,7 +30,6 @@ from raftcluster.config import limits as config_limits
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import plain_name, read_limited, to_switch
-from raftcluster.internal.private import internals
 from raftcluster.internal.records import plain
 from raftcluster.internal.text_files import to_text
 
@@ -262,7 +261,7 @@ def log(prefix: str, limit: int, before: int | None) -> None:
 
     def pages() -> Iterator[list[ConfigVersion]]:
         nonlocal count, oldest
-        for page in filter(None, internals(control().config).pages.log(prefix, limit, before)):
+        for page in filter(None, control().config_pages().log(prefix, limit, before)):
             count += len(page)
             oldest = page[-1].revision
             yield page
@@ -286,7 +285,7 @@ def at(moment: float, prefix: str) -> None:
 
     MOMENT is a revision or a local time. With PREFIX, only keys that start with PREFIX are shown.
     """
-    pages = internals(control().config).pages.at(prefix, to_revision(moment))
+    pages = control().config_pages().at(prefix, to_revision(moment))
     if output.is_json():
         listing.as_json_object({each.key: plain(each) for each in page} for page in pages)
     else:
@@ -305,7 +304,7 @@ def diff(first: float, second: float | None, prefix: str) -> None:
     FIRST and SECOND are each a revision or a local time. SECOND defaults to the present.
     """
     until = None if second is None else to_revision(second)
-    pages = internals(control().config).pages.diff(prefix, to_revision(first), until)
+    pages = control().config_pages().diff(prefix, to_revision(first), until)
     if output.is_json():
         listing.as_json_array(map(plain, pages))
     else:
@@ -401,7 +400,7 @@ def unregister(prefix: str) -> None:
 @reads_local_copy
 def keys(prefix: str) -> None:
     """List the keys that start with PREFIX. Keys under local/ exist only on this node."""
-    pages = internals(control().config).pages.keys(prefix)
+    pages = control().config_pages().keys(prefix)
     if output.is_json():
         listing.as_json_array(pages)
     else:

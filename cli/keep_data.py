@@ -13,7 +13,6 @@ from raftcluster.cli.app import how_to_start, load_app
 from raftcluster.cli.common import author, confirmed, control, data_directory, fail, host_state, progress
 from raftcluster.cli.destroy_plan import cluster_plan
 from raftcluster.errors import NotRunning, RaftclusterError, Rejected
-from raftcluster.internal.private import internals
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle import host_teardown, leaving, teardown_watch
 
@@ -52,7 +51,7 @@ def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -
     """Make this host's node a cluster of one. The arguments are the command's options."""
     path = data_directory()
     event_id = leaving.unfinished_event(path)
-    call = partial(internals(control().teardown).destroy_this_host, keep_data=True)
+    call = partial(control().host_destruction().destroy_this_host, keep_data=True)
     state = "" if event_id else host_state()
     warning = f"warning: {_TWO_CLUSTERS}" if not (event_id or state) and leaving.has_other_members(path) else ""
     if dry_run or (confirm is None and not event_id):

@@ -141,7 +141,7 @@ def _own_log(since: float | None, follow: bool) -> Iterator[Batch]:
         log = raftcluster.read_logs(data_directory(), since, follow=follow)
     except raftcluster.MissingPrivilege as refusal:
         try:
-            yield from control()._own_logs(since, follow=follow)  # noqa: SLF001
+            yield from control().own_logs(since, follow=follow)
         except raftcluster.NotRunning:
             raise refusal from None
     else:

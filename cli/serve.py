@@ -22,7 +22,6 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, PlainCommand, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.errors import Rejected
-from raftcluster.internal.private import internals
 from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.internal.system.standard_streams import fill_closed_streams
@@ -280,10 +279,11 @@ def serve(
     if settings["workers"] is None:  # `Service` has the default, and would take None for "no socket".
         del settings["workers"]
     address = None if policy == "none" else policy
-    service = raftcluster.Service(
-        data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings
+    from raftcluster.assembly.service import DedicatedService  # Not earlier, since the process may start over.
+
+    service = DedicatedService(
+        data_directory(), may_restart=True, notify=True, policy=address, nameservers=nameservers or None, **settings
     )
-    internals(service).allow_restarts()
     # Until here, the handlers from `entry` exit at once, so nothing above may need an orderly stop.
     signals: list[int] = []
 
@@ -306,7 +306,7 @@ def serve(
         if line := service.postfix_line:
             output.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
         service.wait()
-    if (listeners := internals(service).next_process()) is not None:  # It has joined a cluster with another seed.
+    if (listeners := service.next_process) is not None:  # It has joined a cluster with another seed.
         _start_over_with_hash_seed(variables | listeners, signals)
 
 

@@ -11,7 +11,6 @@ from pathlib import Path
 from raftcluster.cli import output
 from raftcluster.cli.common import author, confirmed, control, data_directory, progress
 from raftcluster.cli.destroy_plan import host_plan
-from raftcluster.internal.private import internals
 from raftcluster.lifecycle import host_teardown
 from raftcluster.lifecycle.host_teardown import LocalNode
 from raftcluster.lifecycle.service_file import service_setting
@@ -28,7 +27,7 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
         nothing |= {"losses": [], "notes": []}
         output.result({**nothing, "steps": []} if dry_run else nothing, f"nothing to do: {path} holds no node")
         return
-    call = internals(control().teardown).destroy_this_host
+    call = control().host_destruction().destroy_this_host
     if not node.is_teardown_begun and (dry_run or confirm is None):  # Refuse a working member before the prompt.
         host_teardown.call_if_running(path, partial(call, "", dry_run=True))
     losses = _losses(path, node)

@@ -42,7 +42,6 @@ from raftcluster.objects.handle import ObjectBackend, ObjectReads
 from raftcluster.status import ClusterOverview, NodeStatus
 from raftcluster.storage.local import LocalStore
 from raftcluster.transport.ports import LinkInfo
-from raftcluster.transport.resolver import MemberResolver
 
 __all__ = [
     "AuditTrail",
@@ -232,8 +231,6 @@ class NodeContext:
     """Direct access to the tick thread, as a fast path for frequent commands."""
     closing: threading.Event
     """Set when the node starts closing, so that waits can be interrupted."""
-    # The node's one memory of the members' IP addresses.
-    _resolver: MemberResolver
 
 
 class StreamService(NamedTuple):

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
@@ -20,10 +20,36 @@ if TYPE_CHECKING:
 VALUES: Final = "values"
 
 
-class LocalStoreInternals(NamedTuple):
-    """The private member of `LocalStore` that its node uses."""
+class LocalDatabase:
+    """The files of a `LocalStore`. Whoever creates it also closes it."""
 
-    close: Callable[[], None]
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.lock = threading.Lock()
+        self._opened: tuple[Environment, Database] | None = None
+        self._closed = False
+
+    def exists(self) -> bool:
+        """Return True if the database has ever been opened."""
+        return self._opened is not None or exists(self._path / "data.mdb")
+
+    def open(self) -> tuple[Environment, Database]:
+        """Return the environment and its database, opening them on the first call. The caller holds `lock`."""
+        if self._closed:
+            raise Unavailable("the node is closed", subject=str(self._path))
+        if self._opened is None:
+            environment = Environment(self._path, limits.LOCAL_MAP_BYTES)
+            with closed_on_error(environment):
+                self._opened = environment, environment.database(VALUES)
+        return self._opened
+
+    def close(self) -> None:
+        """Close the store permanently. Idempotent."""
+        with self.lock:
+            self._closed = True
+            if self._opened is not None:
+                self._opened[0].close()
+                self._opened = None
 
 
 class LocalStore:
@@ -33,11 +59,8 @@ class LocalStore:
     and raise `Unavailable` once the store is closed.
     """
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._lock = threading.Lock()
-        self._opened: tuple[Environment, Database] | None = None
-        self._closed = False
+    def __init__(self, database: LocalDatabase) -> None:
+        self._backend = database
 
     @property
     def begun(self) -> bool:
@@ -45,19 +68,19 @@ class LocalStore:
 
         Any other call creates the store's files, so check this before a read at startup.
         """
-        return self._opened is not None or exists(self._path / "data.mdb")
+        return self._backend.exists()
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
-        with self._lock:
-            environment, values = self._open()
+        with self._backend.lock:
+            environment, values = self._backend.open()
             with environment.reading() as transaction:
                 return transaction.get(key, db=values)
 
     def keys(self, prefix: bytes) -> list[bytes]:
         """Return the keys that begin with `prefix`, in order."""
-        with self._lock:
-            environment, values = self._open()
+        with self._backend.lock:
+            environment, values = self._backend.open()
             with environment.reading() as transaction:
                 cursor = transaction.cursor(db=values)
                 keys = cursor.iternext(keys=True, values=False) if cursor.set_range(prefix) else ()
@@ -69,8 +92,8 @@ class LocalStore:
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows` in one transaction. A value of None deletes the key."""
-        with self._lock:
-            environment, values = self._open()
+        with self._backend.lock:
+            environment, values = self._backend.open()
             with environment.write() as transaction:
                 for key, value in rows.items():
                     if value is None:
@@ -80,28 +103,7 @@ class LocalStore:
 
     def delete(self, key: bytes) -> bool:
         """Remove `key`, and return False if it was absent. This may use the disk reserve."""
-        with self._lock:
-            environment, values = self._open()
+        with self._backend.lock:
+            environment, values = self._backend.open()
             with environment.write(reserve=False) as transaction:
                 return transaction.delete(key, db=values)
-
-    @property
-    def _internals(self) -> LocalStoreInternals:
-        return LocalStoreInternals(self._close)
-
-    def _close(self) -> None:
-        """Close the store permanently. Idempotent."""
-        with self._lock:
-            self._closed = True
-            if self._opened is not None:
-                self._opened[0].close()
-                self._opened = None
-
-    def _open(self) -> tuple[Environment, Database]:
-        if self._closed:
-            raise Unavailable("the node is closed", subject=str(self._path))
-        if self._opened is None:
-            environment = Environment(self._path, limits.LOCAL_MAP_BYTES)
-            with closed_on_error(environment):
-                self._opened = environment, environment.database(VALUES)
-        return self._opened

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.calls.node_client import ANSWER_SECONDS
+from raftcluster.calls.remote_stream import RemoteIteration
 from raftcluster.calls.socket_clients import ControlClient
 from raftcluster.internal.lazy_property import lazy_property
 
@@ -21,6 +22,14 @@ if TYPE_CHECKING:
 
 if TYPE_CHECKING:
     from raftcluster.assembly.remote_cluster import ClusterHost
+
+if TYPE_CHECKING:
+    from raftcluster.config.remote import ConfigPages
+    from raftcluster.internal.waiting.aio import Iteration
+    from raftcluster.mail.greylist.records.remote import RemoteRecordRows
+    from raftcluster.mail.maillog.merge import Batch
+    from raftcluster.mail.quarantine.remote import QuarantineListings
+    from raftcluster.node.remote import HostDestruction
 
 
 class Client(RemoteNode):
@@ -64,3 +73,41 @@ class Client(RemoteNode):
         """Let another process create a client of the same node."""
         assert self.timeout is not None
         return partial(type(self), timeout=self.timeout, on_unavailable=self._on_unavailable), (self.path,)
+
+
+class CommandLineClient(Client):
+    """A `Client` with the further calls that only the command line makes. Their modules are imported on first use."""
+
+    def config_pages(self) -> ConfigPages:
+        """Return the listings of the configuration in pages."""
+        from raftcluster.config.remote import CALLS, ConfigPages
+
+        self._client.know(CALLS)
+        return ConfigPages(self._client)
+
+    def record_rows(self) -> RemoteRecordRows:
+        """Return the greylist's records in their stored form."""
+        from raftcluster.mail.greylist.records.remote import CALLS, RemoteRecordRows
+
+        self._client.know(CALLS)
+        return RemoteRecordRows(self._client)
+
+    def quarantine_listings(self) -> QuarantineListings:
+        """Return the listings of the held messages and their copies."""
+        from raftcluster.mail.quarantine.remote import CALLS, QuarantineListings
+
+        self._client.know(CALLS)
+        return QuarantineListings(self._client)
+
+    def host_destruction(self) -> HostDestruction:
+        """Return the call that destroys only this host's node."""
+        from raftcluster.node.remote import CALLS, HostDestruction
+
+        self._client.know(CALLS)
+        return HostDestruction(self._client)
+
+    def own_logs(self, since: float | None, *, follow: bool) -> Iteration[Batch]:
+        """Return batches like `logs`, but only from this node's own mail log."""
+        from raftcluster.mail.maillog.remote_reading import LogCursor
+
+        return RemoteIteration(LogCursor(self._client, since, follow, own_only=True))

@@ -14,7 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.assembly.node import Node
 from raftcluster.assembly.remote_cluster import CALLS, HostState
 from raftcluster.assembly.restarts import Restarter, read_own_view
 from raftcluster.codec import Value
@@ -28,7 +27,6 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal.arguments import invalid, to_address
-from raftcluster.internal.private import internals
 from raftcluster.internal.records import plain
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import exchange
@@ -42,6 +40,7 @@ from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.destruction import DESTROY_TIMEOUT
 from raftcluster.membership.trust.manifests import is_endorsed
+from raftcluster.node.backend import NodeBackend
 from raftcluster.storage.directory import refusals
 from raftcluster.transport.certificates import Token
 
@@ -62,27 +61,27 @@ class ClusterSteps:
         self._directory = restarter.directory
 
     @property
-    def _node(self) -> Node:
+    def _node(self) -> NodeBackend:
         return self._restarter.node
 
     def state(self) -> HostState:
         """Implement `ClusterHost.state`."""
         node = self._node
         view, _ = read_own_view(node)
-        if view.destruction is not None or view.removing == node.id:
+        if view.destruction is not None or view.removing == node.api.id:
             return "leaving"
         if self._is_alone(view):
             return "standalone"
         try:
-            view = node.query("cluster", ClusterView.read, consistency="linearizable", deadline=_READ_SECONDS)
+            view = node.api.query("cluster", ClusterView.read, consistency="linearizable", deadline=_READ_SECONDS)
         except Unavailable:
-            is_catching_up = node.id not in view.members and internals(node).mesh.links()
+            is_catching_up = node.api.id not in view.members and node.mesh.links()
             return "joining" if is_catching_up else "cut-off"
-        me = view.members.get(node.id)
+        me = view.members.get(node.api.id)
         return "joining" if me is None or me.role == "learner" else "member"
 
     def _is_alone(self, view: ClusterView) -> bool:
-        return view.live().keys() == {self._node.id}
+        return view.live().keys() == {self._node.api.id}
 
     # ---- Admitting other hosts
 
@@ -90,23 +89,23 @@ class ClusterSteps:
         """Return True if `reachable_node` may have to restart the node."""
         return self._directory.can_close_port
 
-    def reachable_node(self) -> Node:
+    def reachable_node(self) -> NodeBackend:
         """Open the cluster's port if it is closed, and return the node."""
         return self._restarter.take(self._open_port)
 
-    def _open_port(self) -> Node:
+    def _open_port(self) -> NodeBackend:
         self._restarter.keep_port_open()
         if self._directory.is_port_closed():
             self._restarter.restart(partial(self._directory.set_port, is_open=True))
         node = self._node
-        address = tuple(internals(node).facts["advertise"])
+        address = tuple(node.facts["advertise"])
 
         def is_recorded() -> bool:
-            me = node.members.get(node.id)
+            me = node.api.members.get(node.api.id)
             return (me.host, me.port) == address
 
-        if internals(node).facts.get("announce") and not self._restarter.wait_until(is_recorded, QUORUM_SECONDS):
-            raise Unavailable("this host's new address is not recorded yet", subject=node.name, remedy="try again")
+        if node.facts.get("announce") and not self._restarter.wait_until(is_recorded, QUORUM_SECONDS):
+            raise Unavailable("this host's new address is not recorded yet", subject=node.api.name, remedy="try again")
         return node
 
     # ---- Joining
@@ -121,7 +120,7 @@ class ClusterSteps:
         join = partial(self._directory.join, member, address=address, token=token, reason=reason, progress=notes.add)
 
         def step() -> joining.Joined:
-            if token.id in internals(self._node).facts.get(JOINED_WITH, ()):
+            if token.id in self._node.facts.get(JOINED_WITH, ()):
                 return join()  # It only returns the earlier result.
             self._check_alone()
             # An interrupted join may have used the token, with which only that join can go on.
@@ -161,7 +160,7 @@ class ClusterSteps:
                 self._check_alone()
                 if joined is not None or not self._has_begun_to_join():
                     text = "these certificates answer no open request of this host"
-                    raise rejected("wrong-bundle", text, subject=self._node.name, remedy="make a new request")
+                    raise rejected("wrong-bundle", text, subject=self._node.api.name, remedy="make a new request")
                 return self._restarter.restart(partial(self._directory.import_bundle, folder, notes.add))
 
         return notes.with_result(self._restarter.take(step))
@@ -172,13 +171,13 @@ class ClusterSteps:
         return self._directory.new_member(options or {})
 
     def _has_begun_to_join(self) -> bool:
-        parts = internals(self._node)
-        return exists(exchange.staging_folder(parts.directory, parts.facts))
+        node = self._node
+        return exists(exchange.staging_folder(node.directory, node.facts))
 
     def _check_alone(self) -> None:
         view, _ = read_own_view(self._node)
         if not self._is_alone(view):
-            name = self._node.name
+            name = self._node.api.name
             raise rejected("has-members", f"{name} is already in a cluster", subject=name, remedy="leave it first")
 
     # ---- Leaving
@@ -188,7 +187,7 @@ class ClusterSteps:
         event_id = self._commit_dismantling(confirm, reason, author)
 
         def has_restarted() -> bool:
-            left = internals(self._node).facts.get(LEFT, {})
+            left = self._node.facts.get(LEFT, {})
             return left.get("event_id") == event_id and not self._restarter.handover.is_restarting
 
         if not self._restarter.wait_until(has_restarted, TEARDOWN_SECONDS):
@@ -198,7 +197,7 @@ class ClusterSteps:
             raise unreached_error(missing, event_id)
 
     def _commit_dismantling(self, confirm: str, reason: str, author: str) -> str:
-        return self._node.destroy(confirm, every_node=True, keep_data=True, reason=reason, author=author)
+        return self._node.api.destroy(confirm, every_node=True, keep_data=True, reason=reason, author=author)
 
     def leave(self, *, confirm: str = "", reason: str = "", author: str = "") -> None:
         """Implement `ClusterHost.leave`."""
@@ -208,7 +207,7 @@ class ClusterSteps:
     def _leave(self, confirm: str, reason: str, author: str) -> None:
         node = self._node
         if confirm:
-            check_confirmed(internals(node).facts, confirm)
+            check_confirmed(node.facts, confirm)
         with suppress(Unavailable, Removed):  # The node has just lost its cluster.
             view, _ = read_own_view(node)
             if self._is_alone(view) and view.destruction is None:
@@ -228,7 +227,7 @@ class ClusterSteps:
             handover.survives_removal = survived_removal
 
     def _has_stopped(self) -> bool:
-        return self._node.closed or isinstance(self._node.failure, Removed)
+        return self._node.api.closed or isinstance(self._node.api.failure, Removed)
 
     def _overrule(self, obstacle: RaftclusterError, *, is_confirmed: bool) -> None:
         """Raise an error unless this host may leave although its cluster has not let it go."""
@@ -236,11 +235,13 @@ class ClusterSteps:
         view, _ = read_own_view(node)
         if view.destruction is not None and is_endorsed(view.chain_voters(), view.destruction.signatures):
             # It ends without any other host, and a division of the held mail that is cut short leaves duplicates.
-            raise InProgress("the cluster is still ending", subject=node.name, remedy="repeat the step") from obstacle
+            raise InProgress(
+                "the cluster is still ending", subject=node.api.name, remedy="repeat the step"
+            ) from obstacle
         if not is_confirmed:
-            cluster = internals(node).facts["cluster"]
+            cluster = node.facts["cluster"]
             text = (
-                f"cluster {cluster} cannot let {node.name} go now: {obstacle.message}. If the host leaves anyway, "
+                f"cluster {cluster} cannot let {node.api.name} go now: {obstacle.message}. If the host leaves anyway, "
                 "there are two separate clusters, which may both have the same held messages and jobs"
             )
             remedy = "to leave anyway, confirm with the name of the cluster"
@@ -264,20 +265,20 @@ class ClusterSteps:
         node = self._node
         view, _ = read_own_view(node)
         if view.destruction is None:
-            view = node.query("cluster", ClusterView.read, consistency="linearizable", deadline=_READ_SECONDS)
+            view = node.api.query("cluster", ClusterView.read, consistency="linearizable", deadline=_READ_SECONDS)
         if view.destruction is None:
-            voters = internals(node).replication.runtime.call(lambda replica: replica.journal.voters())
-            if voters != {node.id} or len(view.live()) > 2:
+            voters = node.replication.runtime.call(lambda replica: replica.journal.voters())
+            if voters != {node.api.id} or len(view.live()) > 2:
                 self._remove_this_host(is_confirmed=is_confirmed, reason=reason, author=author)
                 self._restarter.wait_until(self._has_stopped, QUORUM_SECONDS)  # It is out, even if it is not told.
                 return
             # The partner has no vote, so the cluster ends with this host. Its tombstone tells the partner.
-            self._commit_dismantling(internals(node).facts["cluster"], reason, author)
+            self._commit_dismantling(node.facts["cluster"], reason, author)
         if not self._restarter.wait_until(self._has_stopped, DESTROY_TIMEOUT):
-            raise InProgress("too few voters have signed the end of the cluster", subject=node.name)
+            raise InProgress("too few voters have signed the end of the cluster", subject=node.api.name)
 
     def _remove_this_host(self, *, is_confirmed: bool, reason: str, author: str) -> None:
-        remove = partial(self._node.members.remove, self._node.id, reason=reason, author=author)
+        remove = partial(self._node.api.members.remove, self._node.api.id, reason=reason, author=author)
         try:
             remove()
         except TryAgain as error:
@@ -289,7 +290,7 @@ class ClusterSteps:
         """Revoke the invitations of a host that is alone, and close its port unless former members may need it."""
         view, invitations = read_own_view(self._node)
         for each in invitations:
-            self._node.tokens.revoke(each.token_id, reason=reason, author=author)
+            self._node.api.tokens.revoke(each.token_id, reason=reason, author=author)
         has_had_others = len(view.members) > 1
         if not is_confirmed and (has_had_others or self._directory.uninformed_hosts()):
             return

@@ -9,11 +9,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from raftcluster.assembly.remote_node import RemoteNode
+from raftcluster.assembly.remote_node import RemoteNode, client_of
 from raftcluster.calls.node_client import wait_for_result
 from raftcluster.errors import RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.system.install_advice import PROMETHEUS_CLIENT, install_command
@@ -117,6 +116,7 @@ def _reader(source: object) -> Callable[[], list[Family]]:
     if isinstance(source, RemoteNode):
         return partial(_read_remote, source)
 
+    from raftcluster.node.backend import NodeBackend
     from raftcluster.node.node import CoreNode
     from raftcluster.server.metrics import read_metrics
     from raftcluster.server.service import CoreService
@@ -124,17 +124,17 @@ def _reader(source: object) -> Callable[[], list[Family]]:
     def read_service(service: CoreService[Any]) -> list[Family]:
         if not hasattr(service, "node"):
             raise Unavailable("the service has not started", subject="service")
-        return read_metrics(service.node, service._whole_status())  # noqa: SLF001 - It is no public API.
+        return read_metrics(NodeBackend.of(service.node), service._whole_status())  # noqa: SLF001 - It is no public API.
 
     if isinstance(source, CoreNode):
-        return lambda: read_metrics(source, source.status())
+        return lambda: read_metrics(NodeBackend.of(source), source.status())
     if isinstance(source, CoreService):
         return partial(read_service, source)
     raise invalid("sources", source, "give a Node, a Service, a Worker or a Client")
 
 
 def _read_remote(source: RemoteNode) -> list[Family]:
-    client = internals(source)
+    client = client_of(source)
     with outside_once():
         outgoing = client.outgoing("status.metrics", {}, None)
     outgoing = outgoing._replace(seconds=ANSWER_SECONDS, max_seconds=ANSWER_SECONDS, patience=PATIENCE_SECONDS)

@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Literal, Self
 from uuid import UUID
 
-from raftcluster.calls.node_client import NodeClient
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteIteration
 from raftcluster.calls.socket_clients import ControlClient, LastingClient
 from raftcluster.codec import Value
@@ -21,7 +20,6 @@ from raftcluster.internal.closing import Closing
 from raftcluster.internal.host import BatchCompletion, Completion, Consistency
 from raftcluster.internal.lazy_property import lazy_property
 from raftcluster.internal.plain_arguments import refuse_timedelta
-from raftcluster.internal.private import internals
 from raftcluster.internal.records import decoder
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.retries.request_ids import chosen_id
@@ -32,8 +30,8 @@ from raftcluster.node import node_calls
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
-    from raftcluster.config.worker import WorkerConfig
-    from raftcluster.leases.remote import RemoteLeases
+    from raftcluster.config.worker import WorkerCallbacks, WorkerConfig
+    from raftcluster.leases.remote import RemoteLeases, WorkerLeases
     from raftcluster.lifecycle.backup.file import Summary
     from raftcluster.lifecycle.backup.remote import RemoteBackups
     from raftcluster.mail.files.remote import RemoteFiles
@@ -65,10 +63,10 @@ class RemoteNode(node_calls.NodeCalls, Closing):
     def _on_fork(self, was_connected: bool) -> None:
         """Reset the state in a forked child, which has none of the parent's threads."""
         self._callbacks = Followers()
-        if was_connected and "lease" in vars(self):
-            self.lease._on_fork(self)  # noqa: SLF001
-        if was_connected and "config" in vars(self):
-            internals(self.config).on_fork()
+        if was_connected and "_leases" in vars(self):
+            self._leases.forget(self)
+        if was_connected and "_config_callbacks" in vars(self):
+            self._config_callbacks.forget()
 
     def __copy__(self) -> Self:
         """Return a shallow copy that shares this handle's state. By default, `copy` would use `__reduce__`."""
@@ -85,7 +83,13 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         from raftcluster.config.worker import WorkerConfig
 
         self._client.know(CALLS)
-        return WorkerConfig(self._client)
+        return WorkerConfig(self._client, self._config_callbacks)
+
+    @lazy_property
+    def _config_callbacks(self) -> WorkerCallbacks:
+        from raftcluster.config.worker import WorkerCallbacks
+
+        return WorkerCallbacks(self._client)
 
     @lazy_property
     def lease(self) -> RemoteLeases:
@@ -93,7 +97,13 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         from raftcluster.leases.remote import CALLS, RemoteLeases
 
         self._client.know(CALLS)
-        return RemoteLeases(self._client, self)
+        return RemoteLeases(self._client, self._leases)
+
+    @lazy_property
+    def _leases(self) -> WorkerLeases:
+        from raftcluster.leases.remote import WorkerLeases
+
+        return WorkerLeases(self._client, self)
 
     @lazy_property
     def notifications(self) -> RemoteNotifications:
@@ -426,12 +436,6 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
         return AsyncRemoteIteration(LogCursor(self._client, since, follow))
 
-    def _own_logs(self, since: float | None, *, follow: bool) -> Iteration[Batch]:
-        """Return batches like `logs`, but only from this node's own mail log."""
-        from raftcluster.mail.maillog.remote_reading import LogCursor
-
-        return RemoteIteration(LogCursor(self._client, since, follow, own_only=True))
-
     # ---- Calls that only other processes make
 
     def watch_status(self, every: float = 1.0) -> Iteration[NodeStatus]:
@@ -564,10 +568,6 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         return self._client.astream(method, **arguments)
 
     @property
-    def _internals(self) -> NodeClient:
-        return self._client
-
-    @property
     def closed(self) -> bool:
         """True after `close`."""
         return self._client.lasting.is_closed
@@ -585,13 +585,18 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         lasting = self._client.lasting
         lasting.check_may_wait()
         self._callbacks.close()
-        if "lease" in vars(self):
-            internals(self.lease).close()
+        if "_leases" in vars(self):
+            self._leases.close()
         if "_remote_objects" in vars(self):
             self._objects.close()
         lasting.close()
-        if "config" in vars(self):
-            internals(self.config).close()
+        if "_config_callbacks" in vars(self):
+            self._config_callbacks.close()
         process_queue().flush()
 
     aclose = twin(close)
+
+
+def client_of(handle: RemoteNode) -> LastingClient | ControlClient:
+    """Return the connection of a `Worker` or a `Client` that an application has passed to `MetricsCollector`."""
+    return handle._client  # noqa: SLF001

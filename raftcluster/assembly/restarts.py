@@ -16,17 +16,16 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final, NamedTuple
 
 from raftcluster.assembly.host_directory import HostDirectory
-from raftcluster.assembly.node import Node
 from raftcluster.errors import RaftclusterError, Removed, Unavailable
 from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.own_state import reading_own_state
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import hash_seed
 from raftcluster.lifecycle.last_failure import note_failure
 from raftcluster.membership.state.records import Invitation
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.teardown import cleanup
+from raftcluster.node.backend import NodeBackend
 from raftcluster.storage.directory import knows_removal
 from raftcluster.transport.handover import Handover
 
@@ -42,16 +41,16 @@ class NodeRunner(NamedTuple):
     """The parts of a service that a restart needs."""
 
     handover: Handover
-    node: Callable[[], Node]
+    node: Callable[[], NodeBackend]
     start_node: Callable[[], None]
     stop_node: Callable[[], None]
     end_wait: Callable[[], None]
 
 
-def read_own_view(node: Node) -> tuple[ClusterView, list[Invitation]]:
+def read_own_view(node: NodeBackend) -> tuple[ClusterView, list[Invitation]]:
     """Return the cluster's tables and the open invitations as `node` has them, even if it has no state yet."""
     with reading_own_state():
-        view, invitations = node.query(
+        view, invitations = node.api.query(
             "cluster",
             lambda rows, now: (ClusterView.read(rows, now), ClusterTables(rows).invitations()),
             consistency="local",
@@ -82,7 +81,7 @@ class Restarter:
         self._check_port_at = 0.0
 
     @property
-    def node(self) -> Node:
+    def node(self) -> NodeBackend:
         """The service's latest node."""
         return self._service.node()
 
@@ -102,18 +101,18 @@ class Restarter:
             self.handover.close()
             raise
 
-    def follow(self, node: Node) -> None:
+    def follow(self, node: NodeBackend) -> None:
         """Watch a node that has just been opened."""
-        replication = internals(node).replication
+        replication = node.replication
         applier = replication.replica.applier
         self._is_being_removed = False
 
         def on_members_changed(index: int) -> None:
-            self._is_being_removed |= ClusterTables(applier.tables("cluster")).removing() == node.id
+            self._is_being_removed |= ClusterTables(applier.tables("cluster")).removing() == node.api.id
 
         def is_ending() -> bool:
-            is_removed = self._is_being_removed or isinstance(node.failure, Removed)
-            is_leaving = applier.is_dismantled or internals(node).is_leaving()
+            is_removed = self._is_being_removed or isinstance(node.api.failure, Removed)
+            is_leaving = applier.is_dismantled or node.is_leaving()
             return is_leaving or (is_removed and self.handover.survives_removal)
 
         replication.runtime.on_apply("cluster", on_members_changed)
@@ -189,12 +188,12 @@ class Restarter:
     def _is_over(self) -> bool:
         if self._is_closing or self._needs_new_process or self.failure is not None:
             return True
-        return (self.node.closed or self.node.failure is not None) and not self._has_lost_cluster()
+        return (self.node.api.closed or self.node.api.failure is not None) and not self._has_lost_cluster()
 
     def _has_lost_cluster(self) -> bool:
         """Return True if the node has stopped, and the host goes on alone."""
-        is_removed = isinstance(self.node.failure, Removed) and self.handover.survives_removal
-        return is_removed or internals(self.node).is_leaving()
+        is_removed = isinstance(self.node.api.failure, Removed) and self.handover.survives_removal
+        return is_removed or self.node.is_leaving()
 
     def _take_next(self, seconds: float) -> None:
         with suppress(Empty):
@@ -226,7 +225,7 @@ class Restarter:
             if not self.directory.can_close_port or self.directory.is_port_closed():
                 return
             view, invitations = read_own_view(self.node)
-            is_needed = view.members.keys() != {self.node.id} or view.pending or view.destruction or invitations
+            is_needed = view.members.keys() != {self.node.api.id} or view.pending or view.destruction or invitations
             if not is_needed and not self.directory.uninformed_hosts():
                 self.restart(partial(self.directory.set_port, is_open=False))
         except RaftclusterError as error:
@@ -247,5 +246,5 @@ class Restarter:
 
     def _stop_node(self) -> None:
         self._service.stop_node()
-        if (teardown := internals(self.node).teardown_thread()) is not None:
+        if (teardown := self.node.teardown_thread()) is not None:
             teardown.join()

@@ -6,7 +6,8 @@ import os
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Unpack
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Unpack
 
 from raftcluster.assembly import defaults
 from raftcluster.assembly.cluster_steps import ClusterSteps
@@ -18,11 +19,11 @@ from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Refusal
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.forming.mark import MarkAlarm
 from raftcluster.lifecycle.standalone import Standalone
+from raftcluster.node.backend import NodeBackend
 from raftcluster.server.service import CoreService
 from raftcluster.server.stoppable import EndReason
 from raftcluster.transport.handover import Handover
@@ -31,16 +32,6 @@ if TYPE_CHECKING:
     from raftcluster.mail.policy.extension import PolicyExtension
 
 log = get_logger("raftcluster.forming")
-
-
-class ServiceInternals(NamedTuple):
-    """What a process needs that runs nothing but a service."""
-
-    allow_restarts: Callable[[], None]
-    """Lets the service change its cluster even without `standalone`. Call it before the start."""
-    has_ended: Callable[[], bool]
-    next_process: Callable[[], dict[str, str] | None]
-    """If the process has to start over with its new cluster's hash seed, returns the variables to add."""
 
 
 class Service(CoreService[Node]):
@@ -184,7 +175,7 @@ class Service(CoreService[Node]):
             self._start_node()
             return
         self._handover = Handover()
-        runner = NodeRunner(self._handover, lambda: self.node, self._start_node, self._stop_node, self.stop)
+        runner = NodeRunner(self._handover, lambda: self._backend, self._start_node, self._stop_node, self.stop)
         self._restarter = Restarter(runner, self._directory)
         self._steps = ClusterSteps(self._restarter)
         self._restarter.start()
@@ -206,35 +197,25 @@ class Service(CoreService[Node]):
                 return "failed"
         return super()._own_end()
 
-    @property
-    def _internals(self) -> ServiceInternals:
-        def allow_restarts() -> None:
-            self._may_restart = True
-
-        return ServiceInternals(
-            allow_restarts,
-            has_ended=lambda: self._own_end() is not None,
-            next_process=lambda: self._restarter.next_process if self._restarter else None,
-        )
-
     def _open_node(self) -> Node:
         extensions = self._extensions
         if self._mark.failure:
             extensions = [*extensions, MarkAlarm(self._mark.failure)]
         ready_seconds = 0 if self._handover.is_restarting else self._ready_seconds
         node = self._open(extensions=extensions, ready_seconds=ready_seconds)
+        backend = NodeBackend.of(node)
         if self._restarter is not None:
-            self._restarter.follow(node)
+            self._restarter.follow(backend)
         if self._roster is not None and self._roster.mail != node.has_mail:
-            _warn_about_mail_mismatch(node)
+            _warn_about_mail_mismatch(backend)
         if node.has_mail:
             from raftcluster.mail.policy.extension import PolicyExtension, PolicySettings
 
-            self._policy = next(each for each in internals(node).extensions if isinstance(each, PolicyExtension))
+            self._policy = next(each for each in backend.extensions if isinstance(each, PolicyExtension))
             self._policy.settings = PolicySettings(self._policy_address, self._policy_deadline)
         elif self._needed_features:
             node.close()
-            raise without_mail(internals(node).facts["cluster"], self._needed_features[0])
+            raise without_mail(backend.facts["cluster"], self._needed_features[0])
         return node
 
     @property
@@ -244,13 +225,37 @@ class Service(CoreService[Node]):
         return server.postfix_line() if server else None
 
 
-def _warn_about_mail_mismatch(node: Node) -> None:
+class DedicatedService(Service):
+    """The service of a process that runs nothing else: `raftcluster serve`, or the child of a `ServiceProcess`."""
+
+    def __init__(self, path: Path, *, may_restart: bool = False, **arguments: Any) -> None:
+        """Create the service. With `may_restart`, it can change its cluster even without `standalone`."""
+        super().__init__(path, dedicated=True, **arguments)
+        self._may_restart |= may_restart
+
+    @property
+    def has_ended(self) -> bool:
+        """True once the node has ended by itself, and no other one follows."""
+        return self._own_end() is not None
+
+    @property
+    def next_process(self) -> dict[str, str] | None:
+        """The variables to add, if the process has to start over with its new cluster's hash seed."""
+        return self._restarter.next_process if self._restarter else None
+
+    def wait_for_teardown(self) -> None:
+        """If the node is removing its data, wait until it has finished."""
+        if (teardown := self._backend.teardown_thread()) is not None:
+            teardown.join()
+
+
+def _warn_about_mail_mismatch(backend: NodeBackend) -> None:
     """Warn that the roster and the cluster disagree about mail.
 
     The mismatch is harmless unless all hosts lose their data and found a new cluster.
     """
-    if node.has_mail:
+    if backend.api.has_mail:
         difference = "with mail, but this host's settings have --no-mail"
     else:
         difference = "without mail, but this host's settings lack --no-mail"
-    log.warning("cluster %s was created %s; the node follows the cluster", internals(node).facts["cluster"], difference)
+    log.warning("cluster %s was created %s; the node follows the cluster", backend.facts["cluster"], difference)

@@ -16,10 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.assembly import process_protocol, service_process, watchdog
-from raftcluster.assembly.service import Service
+from raftcluster.assembly.service import DedicatedService, Service
 from raftcluster.errors import Unavailable
 from raftcluster.internal.concurrency.threads import log_error, run_on_thread
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.reporting.loggers import QueuedHandler, get_logger
@@ -81,11 +80,11 @@ class _ParentHandler(logging.Handler):
         return self._parent.send("log", log_relay.describe_record(record)) or bool(self._fallback.handle(record))
 
 
-class _RelayingService(Service):
+class _RelayingService(DedicatedService):
     """A `Service` that notifies systemd through the parent."""
 
     def __init__(self, path: Path, parent: _Parent, arguments: dict[str, Any]) -> None:
-        super().__init__(path, dedicated=True, **arguments)
+        super().__init__(path, **arguments)
         self._supervisor = parent
 
 
@@ -99,7 +98,7 @@ class ServiceChild:
         self._prepare = prepare
         self._parent = _Parent(int(sys.argv[1]))
         self._orders = open(_STANDARD_INPUT, "rb", buffering=0, closefd=False)  # noqa: SIM115
-        self._service: Service | None = None
+        self._service: DedicatedService | None = None
         self._has_started = False
         self._is_stopped = False
         self._start: dict[str, Any] | None = json.loads(os.environ.pop(_START, "null"))
@@ -130,7 +129,7 @@ class ServiceChild:
         """Return the variables with which this process has to start over, or None if it should exit."""
         if self._service is None or self._closing.is_set():
             return None
-        return internals(self._service).next_process()
+        return self._service.next_process
 
     def _start_over(self, variables: dict[str, str]) -> None:
         """Go on with the hash seed of the cluster that the node has joined. The pid and the pipes stay."""
@@ -165,14 +164,13 @@ class ServiceChild:
             self._has_started = True
             self._parent.send("started", service.postfix_line)
             try:
-                while not self._closing.is_set() and not internals(service).has_ended():
+                while not self._closing.is_set() and not service.has_ended:
                     service.wait()
                 if self._next_process() is not None:
                     return
                 service.wait(0)  # It raises the node's failure.
                 # A teardown may take long, and must not use up the time that the parent allows for closing.
-                if (teardown := internals(service.node).teardown_thread()) is not None:
-                    teardown.join()
+                service.wait_for_teardown()
             except Exception as error:  # noqa: BLE001 - The parent raises it.
                 self._report("ended", error)
             else:

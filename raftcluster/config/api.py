@@ -6,47 +6,41 @@ See `Config` for keys and errors.
 from __future__ import annotations
 
 import math
-import os
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, cast, overload
+from typing import Any, cast, overload
 
 from raftcluster import codec
 from raftcluster.codec import PlainValue, Value
 from raftcluster.config import history, limits
+from raftcluster.config.backend import ConfigBackend
 from raftcluster.config.change_chain import Proof
 from raftcluster.config.history import Difference
-from raftcluster.config.local_keys import LocalConfig, LocalRows
+from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.machine import (
     NAME,
     ApplyReport,
-    ChangePage,
     ConfigVersion,
     Schema,
     malformed,
-    read_changes,
     read_entry,
     read_history,
-    read_keys,
     read_reports,
     read_revision,
     read_revision_at,
     read_schemas,
 )
-from raftcluster.config.prefix_copy import CopyPosition, Update, read_update
-from raftcluster.config.reconciler import REPORT_SECONDS, Apply, ConfigCallback, ConfigReconciler, report
-from raftcluster.config.registration import register_schema, unregister_schema, version_of
+from raftcluster.config.reconciler import Apply, ConfigCallback
+from raftcluster.config.registration import unregister_schema, version_of
 from raftcluster.config.rules import (
     KINDS,
     NODES,
     BlobMissing,
     ConfigChange,
     ConfigCondition,
-    KeyFilter,
     RevisionMismatch,
     ValueTooLarge,
-    any_key,
     canonical,
     check_key,
     check_note,
@@ -55,8 +49,6 @@ from raftcluster.config.rules import (
     is_local,
     override,
     pack_value,
-    shared_key,
-    split_position,
     weigh,
 )
 from raftcluster.config.typed_settings import (
@@ -65,32 +57,20 @@ from raftcluster.config.typed_settings import (
     check_required,
     check_schemas,
     read_schemas_of,
-    read_values,
 )
-from raftcluster.config.uploads import Peers, Upload
+from raftcluster.config.uploads import Upload
 from raftcluster.config.usable_values import Version
-from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_deadline, to_count, to_remark
-from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.host import Consistency
 from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.plain_arguments import plain_arguments
-from raftcluster.internal.private import internals
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting import steps
-from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
-from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, StreamCursor
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
 from raftcluster.machine import ReadTables
-
-
-class ConfigInternals(NamedTuple):
-    """The private members of `Config` that its node and the node's sockets use."""
-
-    alarms: Callable[[], dict[str, str]]
-    close: Callable[[], None]
-    worker_problems: WorkerProblems
 
 
 @plain_arguments()
@@ -115,46 +95,13 @@ class Config:
     The methods are thread-safe. They block, so do not call them from a callback on the node's tick thread.
     """
 
-    def __init__(
-        self,
-        host: Host,
-        local: LocalRows,
-        members: Callable[[], Mapping[str, str]] | None = None,
-        peers: Peers | None = None,
-        *,
-        has_mail: bool = True,
-    ) -> None:
-        """Build the API for one node.
-
-        `local` stores the keys below `local/`, and is closed by `close`. `members()` maps member ids to names. `peers`
-        is used to throttle the upload of large values. Without mail, all keys are the application's.
-        """
-        self._host = host
-        self._members = members
-        self._has_mail = has_mail
-        self._peers = peers or Peers()
-        # Calls from other processes use these three as well.
-        self._history_of = partial(history.History, host)
-        self._register_schema = partial(register_schema, host)
-        self._read_values = partial(read_values, host)
+    def __init__(self, backend: ConfigBackend) -> None:
+        self._backend = backend
+        self._host = backend.host
         self._typed = TypedSettings(
-            self._register_schema, self._read_values, self._versions, lambda: self._host.name, self._report_load
+            backend.register_schema, backend.read_values, self._versions, lambda: self._host.name, self._report_load
         )
-        confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
-        self._reconciler = ConfigReconciler(
-            host.name,
-            lambda prefix, copy: self._read_update(prefix, copy.position),
-            partial(report, host),
-            confirm,
-            REPORT_SECONDS,
-        )
-        self._worker_problems = WorkerProblems(self._on_worker_progress)  # Fed by the `config.problem` call.
-        self._is_repetition = partial(is_repetition, host)  # Also used by the shared files and the sockets.
-        self.local = LocalConfig(local, self._on_local_change)
-        # Local keys have no history. This token takes the place of its digest, and is replaced at each change.
-        self._local_token = os.urandom(16)
-        self._followers = Followers()
-        host.on_apply(NAME, self._on_apply)
+        self.local = LocalConfig(backend.local)
 
     @draws_one_id
     @steps.stepwise
@@ -262,7 +209,7 @@ class Config:
         started = time.monotonic()
         wanted, packed = _checked(changes)
         end = started + (default_deadline(sum(map(len, packed.values()))) if deadline is None else deadline)
-        upload = Upload(self._host, self._peers, math.inf if deadline is None else end)
+        upload = Upload(self._host, self._backend.peers, math.inf if deadline is None else end)
         reason = to_remark(reason, core_limits.KIB - len(str(author)))
         check_note(author, reason)
         conditions = list(conditions)  # An iterator would be exhausted on a retry.
@@ -276,7 +223,7 @@ class Config:
                 if deadline is None:
                     end += time.monotonic() - upload_began
             except Rejected, TryAgain:
-                if not await steps.call(self._is_repetition):
+                if not await steps.call(is_repetition, self._host):
                     raise
                 # This is a retry. An empty transaction fetches the original result and cannot change anything.
                 compared = []
@@ -299,16 +246,15 @@ class Config:
             steps.need_thread()  # Patterns and validators may take long, and some checks wait for the cluster.
             check_schemas(schemas, changes, self._typed.has_type)
             check_required(
-                self._host, changes, self._typed.has_type, self._is_member, max(end - time.monotonic(), 0.001)
+                self._host, changes, self._typed.has_type, self._backend.is_member, max(end - time.monotonic(), 0.001)
             )
-            self._typed.check(changes, self._read_values, partial(self._read_overrides, end), self._is_member)
+            self._typed.check(
+                changes, self._backend.read_values, partial(self._read_overrides, end), self._backend.is_member
+            )
 
     def _read_overrides(self, end: float) -> list[str]:
         self._host.query(NAME, lambda tables, _: None, consistency="linearizable", deadline=_time_left(end))
         return self.keys(f"{NODES}/")
-
-    def _is_member(self, name: str) -> bool:
-        return self._members is None or name in self._members().values()
 
     def _compared(self, conditions: Sequence[Sequence[Value]]) -> list[list[Value]]:
         """Validate the conditions, and return them in the form in which they are proposed.
@@ -458,11 +404,7 @@ class Config:
             A handle whose `close` stops the calls. If you discard it, they continue until the node is closed.
         """
         check_prefix(prefix)
-        return self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
-
-    def _apply_unwatched(self, prefix: str, apply: Apply, lifetime: float) -> None:
-        """Like `apply` with `needs_quorum`, for a callback that may take long and that reports its own hangs."""
-        self._reconciler.add(prefix, apply, lifetime, needs_quorum=True, is_watched=False)
+        return self._backend.reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
         """Return the progress of each member that uses `apply`: its revision, and its problem if it has one.
@@ -472,9 +414,9 @@ class Config:
         furthest.
         """
         found = self._host.query(NAME, lambda tables, _: read_reports(tables), consistency=consistency)
-        if not found or self._members is None:
+        if not found or self._backend.members is None:
             return found
-        members = self._members()
+        members = self._backend.members()
         return [each for each in found if each.node_id in members]
 
     areports = twin(reports)
@@ -483,16 +425,7 @@ class Config:
         return [Version(each.revision, each.number, each.value, each.deleted) for each in self.history(key)]
 
     def _report_load(self, source: str, problem: str) -> None:
-        self._worker_problems.note(time.monotonic(), source, problem, process="the node")
-
-    def _alarms(self) -> dict[str, str]:
-        """Return this node's alarm about failing or hung `apply` callbacks, as a dict from alarm code to message.
-
-        Callbacks in the node's workers are included. The result is usually empty.
-        """
-        problems = "; ".join(self._reconciler.problems() + self._worker_problems.texts(time.monotonic()))
-        remedy = "correct the value or fix the cause; the node retries automatically"
-        return {"config": f"the configuration is not applied: {problems} ({remedy})"} if problems else {}
+        self._backend.worker_problems.note(time.monotonic(), source, problem, process="the node")
 
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
         """Return the latest configuration changes, newest first.
@@ -502,7 +435,7 @@ class Config:
             limit: The number of changes to return. The result may have more, because a revision is never split.
             before: If given, return only changes from earlier revisions.
         """
-        return self._history_of(prefix).log(limit, before)
+        return self._backend.history_of(prefix).log(limit, before)
 
     alog = twin(log)
 
@@ -542,7 +475,7 @@ class Config:
             Forgotten: One of these versions is no longer kept.
             Rejected: This node has not reached `revision`.
         """
-        return self._history_of(prefix).at(revision)
+        return self._backend.history_of(prefix).at(revision)
 
     aat = twin(at)
 
@@ -557,7 +490,7 @@ class Config:
         Raises:
             Forgotten: One of the versions is no longer kept.
         """
-        return self._history_of(prefix).diff(first, second)
+        return self._backend.history_of(prefix).diff(first, second)
 
     adiff = twin(diff)
 
@@ -586,19 +519,11 @@ class Config:
             Forgotten: One of the earlier versions is no longer kept.
         """
         found = self.diff(revision, None, prefix)
-        return roll_back(self._named_by(prefix, found), self.transact, reason=reason, author=author, deadline=deadline)
+        return roll_back(
+            self._backend.named_by(prefix, found), self.transact, reason=reason, author=author, deadline=deadline
+        )
 
     arollback = twin(rollback)
-
-    def _named_by(self, prefix: str, found: Sequence[Difference]) -> list[Difference]:
-        """Return the differences that a rollback of `prefix` reverts."""
-        folder = f"{prefix.removesuffix('/')}/" if prefix else ""
-        others = [own for start, own in history.OWN_KEYS if self._has_mail and not shared_key(folder).startswith(start)]
-        return [
-            each
-            for each in found
-            if f"{each.key}/".startswith(folder) and not any(own.match(shared_key(each.key)) for own in others)
-        ]
 
     def get(self, key: str, default: Value = None, *, consistency: Consistency = "local") -> Value:
         """Return the value of `key` that applies on this node.
@@ -658,27 +583,9 @@ class Config:
         The result includes the cluster's keys and all overrides or, for a prefix below `local/`, this node's own keys.
         Keys are read in pages of 1,000, and the configuration may change between pages.
         """
-        return [key for page in self._key_pages(prefix, consistency) for key in page]
+        return [key for page in self._backend.key_pages(prefix, consistency) for key in page]
 
     akeys = twin(keys)
-
-    def _key_pages(self, prefix: str, consistency: Consistency = "local") -> Iterator[list[str]]:
-        """Yield the result of `keys` in pages."""
-        check_prefix(prefix)
-        if is_local(prefix):
-            yield self.local.keys(prefix)
-            return
-
-        def read(after: str) -> list[str]:
-            return self._host.query(
-                NAME, lambda tables, _: read_keys(tables, prefix, after, core_limits.SCAN_ROWS), consistency=consistency
-            )
-
-        page = read("")
-        yield page
-        while len(page) == core_limits.SCAN_ROWS:
-            page = read(page[-1])
-            yield page
 
     def revision(self, *, consistency: Consistency = "local") -> int:
         """Return the revision of the newest change of any key, or 0 if there has been none."""
@@ -705,86 +612,14 @@ class Config:
             Rejected: The cluster has not reached the revision `since`, so the changes up to it would be missed. A
                 lagging node waits for a quorum to determine this.
         """
-        return self._followers.add(Iteration(self._cursor(prefix, since)))
+        return self._backend.watch(prefix, since)
 
     def awatch(self, prefix: str = "", since: int | str | None = None) -> AsyncIteration[ConfigVersion]:
         """The asyncio version of `watch`, for `async for`. Call it in a running event loop.
 
         The watch starts when `async with` is entered, or else on the first iteration.
         """
-        return self._awatch(prefix, since, any_key)
-
-    def _awatch(self, prefix: str, since: int | str | None, is_visible: KeyFilter) -> AsyncIteration[ConfigVersion]:
-        return self._followers.add(AsyncIteration(self._cursor(prefix, since, is_visible)))
-
-    def _close(self) -> None:
-        """Stop all watches and `apply` callbacks.
-
-        Called by `Node.close`. Idempotent.
-        """
-        self._followers.close()
-        self._reconciler.close()
-
-    def _on_apply(self, index: int) -> None:
-        self._followers.signal()
-        self._reconciler.wake()
-
-    def _on_local_change(self) -> None:
-        self._local_token = os.urandom(16)
-        self._reconciler.wake()
-
-    def _read_update(self, prefix: str, since: CopyPosition | None, is_visible: KeyFilter = any_key) -> Update:
-        """Return what has changed below `prefix` on this node. Calls from workers use this as well."""
-        if not is_local(prefix):
-            return read_update(self._host, prefix, self._host.name, since, is_visible)
-        # The token is read before the values, so a change in between is seen again by the next read.
-        position = CopyPosition(self.revision(), self._local_token, self._host.name)
-        if since is not None and since.digest == position.digest:
-            return Update(position, is_complete=False, rows=[])
-        rows = [
-            (key, 0, codec.pack(value))
-            for key, value in internals(self.local).values(prefix).items()
-            if is_visible(key)
-        ]
-        return Update(position, is_complete=True, rows=rows)
-
-    def _on_worker_progress(self) -> None:
-        self._reconciler.report_for_workers(lambda: self._worker_problems.progress(time.monotonic()))
-
-    def _cursor(
-        self, prefix: str, since: int | str | None, is_visible: KeyFilter = any_key
-    ) -> StreamCursor[ConfigVersion]:
-        check_prefix(prefix)
-        start = split_position(since)[0] - 1 if isinstance(since, str) else since
-        if start is not None:
-            check_revision(start)
-
-        async def newest(query: MachineQuery, consistency: Consistency = "local") -> int:
-            return await query(lambda tables, _: read_revision(tables), consistency=consistency)
-
-        async def begin(query: MachineQuery) -> int:
-            return await newest(query) if start is None else start
-
-        async def confirm(query: MachineQuery, revision: int) -> None:
-            if revision > await newest(query) and revision > (last := await newest(query, "linearizable")):
-                raise Rejected(f"there is no revision {revision} yet", subject="watch", remedy=f"the newest is {last}")
-
-        async def read(query: MachineQuery, after: int, limit: int) -> ChangePage:
-            page = await query(lambda tables, _: read_changes(tables, prefix, after, limit))
-            if page is None:
-                raise FellBehind(
-                    f"changes since revision {after} are no longer kept",
-                    subject="watch",
-                    remedy="read the values and watch from their revision",
-                )
-            handled = next((at for at, each in enumerate(page.changes, 1) if each.position == since), 0)
-            return page._replace(changes=[each for each in page.changes[handled:] if is_visible(each.key)])
-
-        return StreamCursor(self._host, NAME, begin, confirm, read)
-
-    @property
-    def _internals(self) -> ConfigInternals:
-        return ConfigInternals(self._alarms, self._close, self._worker_problems)
+        return self._backend.awatch(prefix, since)
 
 
 def roll_back(found: Sequence[Difference], transact: Callable[..., int], **options: Any) -> int:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async
@@ -22,11 +21,21 @@ LEASE_SECONDS: Final = 15.0
 """Default TTL of a lease, long enough to survive a few missed renewals and a leader change."""
 
 
-class LeasesInternals(NamedTuple):
-    """The private members of `Leases` that its node or worker uses."""
+class LeasesBackend:
+    """The leases that one node or worker holds or waits for."""
 
-    close: Callable[[], None]
-    lines: Lines
+    def __init__(self, host: Host, lines: Lines) -> None:
+        self.host = host
+        self.lines = lines
+        self.followers = Followers()
+        self.acquired: set[tuple[str, object]] = set()
+        host.on_apply(NAME, self.followers.signal)
+        host.on_apply(NAME, lines.signal)
+
+    def close(self) -> None:
+        """End all leases, abort all waits for one, and notify the holders. Idempotent."""
+        self.lines.close()
+        self.followers.close()
 
 
 @plain_arguments()
@@ -49,13 +58,8 @@ class Leases:
     The methods are thread-safe. They block, so do not call them from a callback on the node's tick thread.
     """
 
-    def __init__(self, host: Host, lines: Lines | None = None) -> None:
-        self._host = host
-        self._followers = Followers()
-        self._acquired: set[tuple[str, object]] = set()
-        self._lines = lines or Lines()  # A worker passes its own, which its connection notifies of changes.
-        host.on_apply(NAME, self._followers.signal)
-        host.on_apply(NAME, self._lines.signal)
+    def __init__(self, backend: LeasesBackend) -> None:
+        self._backend = backend
 
     def __call__(
         self,
@@ -99,16 +103,16 @@ class Leases:
         check_not_async("on_lost", on_lost)
         check_times(milliseconds(seconds), milliseconds(at_least))
         return Lease(
-            self._host,
+            self._backend.host,
             name,
             seconds,
             at_least,
             wait,
             on_lost,
-            lines=self._lines,
+            lines=self._backend.lines,
             strict=strict,
-            acquired=self._acquired,
-            followers=self._followers,
+            acquired=self._backend.acquired,
+            followers=self._backend.followers,
         )
 
     def list(self, *, consistency: Consistency = "linearizable") -> list[Tenure]:
@@ -122,24 +126,12 @@ class Leases:
         found: list[Tenure] = []
         while True:
             read = partial(_read_page, after=found[-1].name if found else "")
-            page, time = self._host.query(NAME, read, consistency=consistency)
+            page, time = self._backend.host.query(NAME, read, consistency=consistency)
             found += page
             if len(page) < limits.SCAN_ROWS:
                 return [each for each in found if time < each.ends]
 
     alist = twin(list)  # noqa: A003
-
-    def _close(self) -> None:
-        """End all of this node's leases, abort all waits for one, and notify the holders.
-
-        Called by `Node.close`. Idempotent.
-        """
-        self._lines.close()
-        self._followers.close()
-
-    @property
-    def _internals(self) -> LeasesInternals:
-        return LeasesInternals(self._close, self._lines)
 
 
 def _read_page(tables: ReadTables, now: int, after: str) -> tuple[list[Tenure], int]:

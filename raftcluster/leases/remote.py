@@ -10,7 +10,7 @@ from raftcluster.calls.call_table import CallTable
 from raftcluster.calls.remote_lines import RemoteLines
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.errors import Forked
-from raftcluster.leases.api import Leases
+from raftcluster.leases.api import Leases, LeasesBackend
 from raftcluster.leases.machine import NAME, LeaseHeld
 
 CALLS: Final = CallTable({LeaseHeld.code: LeaseHeld})
@@ -19,22 +19,29 @@ CALLS: Final = CallTable({LeaseHeld.code: LeaseHeld})
 class RemoteLeases(Leases):
     """`Node.lease` in another process."""
 
-    def __init__(self, client: StreamClient, handle: Any) -> None:
-        """Set up the leases of `handle`, which is a `Worker` or a `Client`."""
+    def __init__(self, client: StreamClient, backend: WorkerLeases) -> None:
+        super().__init__(backend)
         self._client = client
-        self._remote_host = WorkerLeaseHost(handle)
-        super().__init__(self._remote_host, RemoteLines(client.lasting, NAME))
 
     # The groups may list the leases, but not read their table.
     list, alist = CALLS.call(  # pyright: ignore[reportAssignmentType]
         "lease.list", Leases.list, right="read"
     )
 
-    def _on_fork(self, handle: Any) -> None:
+
+class WorkerLeases(LeasesBackend):
+    """The leases of a `Worker` or a `Client`, whose connection notifies the waiting ones of changes."""
+
+    def __init__(self, client: StreamClient, handle: Any) -> None:
+        self._client = client
+        self._remote_host = WorkerLeaseHost(handle)
+        super().__init__(self._remote_host, RemoteLines(client.lasting, NAME))
+
+    def forget(self, handle: Any) -> None:
         """Leave the leases to the parent of this forked process."""
         self._remote_host.detach()
-        # Reinitialize in place, because a fork from C may be noticed only during a call on this object.
-        RemoteLeases.__init__(self, self._client, handle)
+        # Reinitialize in place, because a fork from C may be noticed only during a call that uses this object.
+        WorkerLeases.__init__(self, self._client, handle)
 
 
 class WorkerLeaseHost:

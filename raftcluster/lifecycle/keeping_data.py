@@ -17,14 +17,13 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 from raftcluster.errors import BackupIncomplete, NotRunning, RaftclusterError, Rejected, StorageRefusal
 from raftcluster.extension import Extension, RecordedFiles
 from raftcluster.internal.merging import Merging
-from raftcluster.internal.private import internals
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.internal.system.launcher import reuse_command, this_host_command
@@ -46,7 +45,7 @@ from raftcluster.membership.state.records import product_name, rejected
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import MERGE, TEARDOWN_MARKER, DataDirectory, knows_removal, read_object, refusals
-from raftcluster.storage.local import LocalStore
+from raftcluster.storage.local import LocalDatabase, LocalStore
 from raftcluster.storage.unmerged import write_parts
 from raftcluster.transport.handshake import NAME_THE_APP
 
@@ -292,9 +291,8 @@ def _save(
         except BackupIncomplete as error:
             program.progress(f"warning: {error.message}")
         tables_of, now = state.applier.tables, state.applier.stamp
-        local = LocalStore(directory.local)
         with ExitStack() as opened:
-            opened.callback(internals(local).close)
+            local = LocalStore(opened.enter_context(closing(LocalDatabase(directory.local))))
             merged: list[Merging] = [
                 each
                 for each in chosen

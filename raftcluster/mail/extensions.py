@@ -6,7 +6,6 @@ import os
 from collections.abc import Iterator, Sequence
 
 from raftcluster.extension import Extension
-from raftcluster.internal.private import internals
 from raftcluster.mail.desk.extension import DeskExtension
 from raftcluster.mail.files.extension import FilesExtension
 from raftcluster.mail.greylist.extension import GreylistExtension
@@ -31,25 +30,21 @@ class MailExtensions:
 
         They can all be omitted when working on the directory of a stopped node.
         """
-        self.maillog = MailLogExtension()
-        self.greylist = GreylistExtension(nameservers, lambda: internals(self.maillog.maillog))
-        self.policy = PolicyExtension(self.greylist)
-        self.report = ReportExtension(self.maillog)
-        self.quarantine = QuarantineExtension(holding, self.maillog)
-        self.files = FilesExtension(files)
-        self.desk = DeskExtension(self.greylist, self.quarantine, self.maillog)
-        self.postfix = PostfixExtension(self.greylist, self.policy, self.quarantine, self.files)
+        self._in_order: list[Extension] = []
+        # Every node needs the mail log, the greylist and the quarantine, which depend on no other extension. Each of
+        # the rest is an addition that can be left out, and only the Postfix check depends on other additions.
+        self.maillog = self._add(MailLogExtension())
+        self.greylist = self._add(GreylistExtension(nameservers, self.maillog))
+        self.policy = self._add(PolicyExtension(self.greylist))
+        self.report = self._add(ReportExtension(self.maillog))
+        self.quarantine = self._add(QuarantineExtension(holding, self.maillog))
+        self.files = self._add(FilesExtension(files))
+        self.desk = self._add(DeskExtension(self.greylist, self.quarantine, self.maillog))
+        self.postfix = self._add(PostfixExtension(self.greylist, self.policy, self.quarantine, self.files))
 
     def __iter__(self) -> Iterator[Extension]:
-        return iter(
-            (
-                self.maillog,
-                self.greylist,
-                self.policy,
-                self.report,
-                self.quarantine,
-                self.files,
-                self.desk,
-                self.postfix,
-            )
-        )
+        return iter(self._in_order)
+
+    def _add[E: Extension](self, extension: E) -> E:
+        self._in_order.append(extension)
+        return extension

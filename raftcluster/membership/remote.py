@@ -8,7 +8,6 @@ from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from raftcluster.internal.private import internals
 from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.transport.certificates import Token
@@ -36,7 +35,7 @@ def _invitation(node: Any, name: str, token: object) -> Value:
     """Return the token with what the command line needs to print the command for joining."""
     own = node.members.get(node.id)
     invitation = {"name": name, "token": str(token), "host": own.host, "port": own.port}
-    return {**invitation, "needs_app": True} if internals(node).has_app else invitation
+    return {**invitation, "needs_app": True} if node.has_app else invitation
 
 
 def _to_token(invitation: Value) -> Token:

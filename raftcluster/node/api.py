@@ -25,10 +25,9 @@ from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Errors, Host, check_ids
 from raftcluster.internal.machines.scoped_tables import run_scoped
 from raftcluster.internal.plain_arguments import plain_arguments
-from raftcluster.internal.private import internals
 from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.request_ids import chosen_id, draws_one_id, request_id
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import Followers, twin
 from raftcluster.internal.waiting.leaders import LeaderCallback, Leaders, LeaderThread
 from raftcluster.machine import ReadTables
 from raftcluster.status import ClusterOverview, NodeStatus
@@ -93,6 +92,7 @@ class CoreNodeApi(Closing):
     """The content of node.json: the node's identity, its listen address, and its cluster."""
     _has_app: bool
     """Whether commands that work on the data directory need the --app option."""
+    _leader_followers: Followers
     _leader_view: LeaderView
     _machines: MachineSet
     _membership: NodeMembership
@@ -362,7 +362,7 @@ class CoreNodeApi(Closing):
             An object whose `close()` stops the calls.
         """
         with self._supervision.adopting():
-            return LeaderCallback(internals(self.leaders).followers.add(LeaderThread(self.leaders.watch, callback)))
+            return LeaderCallback(self._leader_followers.add(LeaderThread(self.leaders.watch, callback)))
 
     @draws_one_id
     def transfer(self, node: str | None = None, *, reason: str = "", author: str = "", deadline: float = 5.0) -> str:
@@ -603,23 +603,6 @@ class CoreNodeApi(Closing):
         )
 
     adestroy = twin(destroy)
-
-    def _bury(self, tombstone: bytes, source: str = "a file") -> str:
-        """Tear this node down, because its cluster was destroyed while it was away.
-
-        The call returns immediately. The node then stops and removes its data.
-
-        Args:
-            tombstone: The content of the tombstone file that another member left behind, which proves the destruction.
-            source: Where the tombstone came from, for the event log.
-
-        Returns:
-            The id of the destruction event.
-
-        Raises:
-            Rejected: The tombstone does not prove that this node's cluster was destroyed.
-        """
-        return self._membership.bury(tombstone, source)
 
 
 def read_audit(host: Host, trails: Iterable[AuditTrail], limit: int) -> list[Audited]:

@@ -15,10 +15,11 @@ from raftcluster.calls.known_node import PROVISIONAL
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.events.audit import AuditTrail
-from raftcluster.extension import CheckCounts, ExtendedNode, Extension, Histogram, Metric, NodeContext, StreamService
+from raftcluster.extension import CheckCounts, ExtendedNode, Extension, Histogram, Metric, StreamService
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.node import hook_answers
 from raftcluster.node.alarms.catalogue import KINDS
+from raftcluster.node.extension_view import BuiltInContext
 from raftcluster.node.hook import Hook, is_in_hook
 from raftcluster.node.watched_trail import WatchedTrail
 from raftcluster.status import ClusterOverview, NodeStatus
@@ -76,7 +77,7 @@ class Extensions:
 
     # ---- Lifecycle
 
-    def open(self, context: NodeContext) -> None:
+    def open(self, context: BuiltInContext) -> None:
         """Open each extension, and propagate any error that it raises.
 
         Raises `Rejected` if an application's extension declares a call that it cannot execute.
@@ -85,8 +86,10 @@ class Extensions:
         for extension in self._extensions:
             self._opened.callback(extension.close)
             self._opened.callback(context.closing.set)
-            extension.open(context)
-            if not _is_built_in(extension):
+            if _is_built_in(extension):
+                extension.open(context)
+            else:
+                extension.open(context.public())
                 for call in extension.calls:
                     SocketCall.of(call).check_owner(extension)
 

@@ -22,7 +22,6 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
 from raftcluster.internal.host import BatchCompletion, Completion, Consistency
 from raftcluster.internal.plain_arguments import refuse_timedelta
-from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.leaders import Leaders
@@ -32,8 +31,7 @@ from raftcluster.leases import machine as lease
 from raftcluster.machine import ReadTables
 
 if TYPE_CHECKING:
-    from raftcluster.node.node import CoreNode
-    from raftcluster.objects.api import Objects
+    from raftcluster.node.backend import NodeBackend
 
 
 CALLS: Final = CallTable()
@@ -51,16 +49,17 @@ The lease machine is not listed, because workers send commands to it and read it
 """
 
 
-def _objects(node: CoreNode) -> Objects:
-    return internals(node).objects
-
-
-def _is_private(node: CoreNode, machine: str) -> bool:
-    return machine in _PRIVATE_MACHINES or machine in internals(node).extensions.private_machines
+def _is_private(node: NodeBackend, machine: str) -> bool:
+    return machine in _PRIVATE_MACHINES or machine in node.extensions.private_machines
 
 
 def _propose(
-    node: CoreNode, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS, caller: bytes | None = None
+    node: NodeBackend,
+    *,
+    machine: str,
+    command: Value,
+    deadline: float = limits.CALL_SECONDS,
+    caller: bytes | None = None,
 ) -> Value:
     """Prepare a client's command, and return the function that submits it.
 
@@ -68,7 +67,7 @@ def _propose(
     """
     if _is_private(node, machine):
         raise Rejected(f"{machine} does not accept commands from workers", subject=machine, remedy="use its methods")
-    objects = _objects(node)
+    objects = node.objects
     objects.check_command(machine, command)
     # `Node.submit` would take an id that the worker has drawn for one that its caller chose.
     proposer = None if caller is None else objects.proposer(machine, caller)
@@ -76,7 +75,7 @@ def _propose(
 
 
 def _rows(
-    node: CoreNode,
+    node: NodeBackend,
     *,
     machine: str,
     reads: Sequence[Sequence[Value]],
@@ -84,17 +83,17 @@ def _rows(
     deadline: float = limits.CALL_SECONDS,
 ) -> Value:
     with _reading(node, machine, reads) as read:
-        return node.query(machine, read, consistency=consistency, deadline=deadline)
+        return node.api.query(machine, read, consistency=consistency, deadline=deadline)
 
 
-async def _arows(node: CoreNode, *, machine: str, reads: Sequence[Sequence[Value]], **options: Any) -> Value:
+async def _arows(node: NodeBackend, *, machine: str, reads: Sequence[Sequence[Value]], **options: Any) -> Value:
     with _reading(node, machine, reads) as read:
-        return await node.aquery(machine, read, **options)
+        return await node.api.aquery(machine, read, **options)
 
 
 @contextmanager
 def _reading(
-    node: CoreNode, machine: str, reads: Sequence[Sequence[Value]]
+    node: NodeBackend, machine: str, reads: Sequence[Sequence[Value]]
 ) -> Iterator[Callable[[ReadTables, int], Value]]:
     """Yield a function that executes a client's reads. Raises `Rejected` for forbidden or invalid reads."""
     if _is_private(node, machine):
@@ -156,9 +155,9 @@ def _least_packed_size(found: Value) -> int:
     return sum(len(key) + len(row) + 5 for key, row in found)  # A pair has three headers.
 
 
-def _changes(node: CoreNode, *, machine: str) -> AsyncIteration[bool]:
+def _changes(node: NodeBackend, *, machine: str) -> AsyncIteration[bool]:
     """Stream change notifications for the leases or an object to a worker's `RemoteLines`."""
-    lines: Lines = internals(node.lease).lines if machine == lease.NAME else _objects(node).lines(machine)
+    lines: Lines = node.lease_lines if machine == lease.NAME else node.objects.lines(machine)
     return lines.awatch()
 
 
@@ -248,7 +247,7 @@ class RemoteProposer:
 
 
 def _read_object(
-    node: CoreNode,
+    node: NodeBackend,
     machine: str,
     version: int,
     request: Value,
@@ -257,31 +256,31 @@ def _read_object(
     deadline: float = limits.CALL_SECONDS,
     caller: bytes | None = None,
 ) -> Value:
-    return _objects(node).read(machine, version, request, consistency=consistency, deadline=deadline, caller=caller)
+    return node.objects.read(machine, version, request, consistency=consistency, deadline=deadline, caller=caller)
 
 
-def _watch_object(node: CoreNode, machine: str, table: str, since: int) -> Iteration[Value]:
-    return _objects(node).watch(machine, table, since)
+def _watch_object(node: NodeBackend, machine: str, table: str, since: int) -> Iteration[Value]:
+    return node.objects.watch(machine, table, since)
 
 
 class RemoteLeaders(ApiPart):
     """`Node.leaders` in another process."""
 
-    watch, awatch = CALLS.stream("leaders.watch", Leaders.watch, run_in_loop=lambda node: node.leaders.awatch())
+    watch, awatch = CALLS.stream("leaders.watch", Leaders.watch, run_in_loop=lambda node: node.api.leaders.awatch())
 
 
 class RemoteObjects(ApiPart):
     """The node's `Objects`, in another process."""
 
     read, aread = CALLS.call(
-        "objects.read", _read_object, _read_object, run_in_loop=lambda node, **given: _objects(node).aread(**given)
+        "objects.read", _read_object, _read_object, run_in_loop=lambda node, **given: node.objects.aread(**given)
     )
     watch, awatch = CALLS.stream(
         "objects.watch",
         _watch_object,
         _watch_object,
         resumption=Resumption("number"),
-        run_in_loop=lambda node, **given: _objects(node).awatch(**given),
+        run_in_loop=lambda node, **given: node.objects.awatch(**given),
     )
 
     def __init__(self, client: StreamClient) -> None:

@@ -15,12 +15,11 @@ from raftcluster.calls.items import Items
 from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
-from raftcluster.internal.private import internals
 from raftcluster.node.api import CoreNodeApi
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
-    from raftcluster.node.node import CoreNode
+    from raftcluster.node.backend import NodeBackend
 
 CALLS: Final = CallTable(workers=False)
 
@@ -48,12 +47,12 @@ class StatusWatch:
         self._closed.set()
 
 
-def _watch_status(node: CoreNode, *, every: float = 1.0) -> Iterator[NodeStatus]:
-    return StatusWatch(node.status, every)
+def _watch_status(node: NodeBackend, *, every: float = 1.0) -> Iterator[NodeStatus]:
+    return StatusWatch(node.api.status, every)
 
 
 def _backup(
-    node: CoreNode,
+    node: NodeBackend,
     *,
     local: bool = False,
     with_mail: bool = True,
@@ -61,23 +60,32 @@ def _backup(
     deadline: float = limits.BACKUP_SECONDS,
 ) -> Items:
     wanted = "local" if local else consistency  # Clients of 2.0 send `local`.
-    return Items(internals(node).backup_content(consistency=wanted, deadline=deadline, with_mail=with_mail))
+    return Items(node.backup_content(consistency=wanted, deadline=deadline, with_mail=with_mail))
 
 
-def _verify(node: CoreNode, *, deadline: float) -> Items:
-    steps = internals(node).verification_steps(deadline)
+def _verify(node: NodeBackend, *, deadline: float) -> Items:
+    steps = node.verification_steps(deadline)
     return Items(steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()})
 
 
-def _inventory(node: CoreNode) -> Value:
-    return internals(node).inventory()
+def _inventory(node: NodeBackend) -> Value:
+    return node.inventory()
+
+
+def _bury(node: NodeBackend, tombstone: bytes, source: str = "a file") -> str:
+    """Tear the node down, given the tombstone of its destroyed cluster. Return the id of the destruction event.
+
+    The call returns immediately, and the node then stops and removes its data. `source` is for the event log. Raises
+    `Rejected` if the tombstone does not prove that this node's cluster was destroyed.
+    """
+    return node.bury(tombstone, source)
 
 
 CALLS.add(SocketCall("inventory", run=_inventory, workers=False))
 CALLS.add(SocketCall("status.watch", api=_watch_status, run=_watch_status, workers=False, right="read", is_stream=True))
 CALLS.add(SocketCall("backup", run=_backup, workers=False, is_stream=True))
 CALLS.add(SocketCall("verify", run=_verify, workers=False, right="change", is_stream=True))
-CALLS.add(SocketCall("bury", api=CoreNodeApi._bury, part=internals, workers=False))  # noqa: SLF001
+CALLS.add(SocketCall("bury", api=_bury, run=_bury, workers=False))
 
 
 class NodeCalls(ApiPart):

@@ -10,11 +10,10 @@ from raftcluster.events.catalogue import EventKind
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
-from raftcluster.internal.private import internals
 from raftcluster.lifecycle.examination import examine
 from raftcluster.lifecycle.stopped_host import refuse_damaged
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.storage.local import LocalStore
+from raftcluster.storage.local import LocalDatabase, LocalStore
 from raftcluster.storage.log import LogStore
 from raftcluster.storage.tables import LmdbTableStore
 
@@ -43,5 +42,4 @@ class NodeStorage:
         refuse_damaged(directory, facts, examination, has_app=has_app)
         self.log = undo.enter_context(closing(LogStore(directory.log, stored=examination.log)))
         self.tables = undo.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self.log.written)))
-        self.local = LocalStore(directory.local)
-        undo.callback(internals(self.local).close)
+        self.local = LocalStore(undo.enter_context(closing(LocalDatabase(directory.local))))

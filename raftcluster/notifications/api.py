@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
@@ -40,10 +39,15 @@ NOTIFICATION_SECONDS: Final = 7 * 86_400.0
 """Default lifetime of a notification: one week."""
 
 
-class NotificationsInternals(NamedTuple):
-    """The private members of `Notifications` that its node uses."""
+class Subscriptions(Followers):
+    """The open subscriptions of one node, which closes them."""
 
-    close: Callable[[], None]
+    is_closed = False
+
+    def close(self) -> None:
+        """Stop all subscriptions. Idempotent."""
+        self.is_closed = True
+        super().close()
 
 
 @plain_arguments()
@@ -65,11 +69,10 @@ class Notifications:
     The methods are thread-safe. They block, so do not call them from a callback on the node's tick thread.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, subscriptions: Subscriptions) -> None:
         self._host = host
-        self._followers = Followers()
-        self._is_closed = False
-        host.on_apply(NAME, self._followers.signal)
+        self._backend = subscriptions
+        host.on_apply(NAME, self._backend.signal)
 
     @draws_one_id
     @steps.stepwise
@@ -178,7 +181,7 @@ class Notifications:
                 Use `seek` to continue.
             Rejected: An argument is invalid, or the stream has not reached the position `since`.
         """
-        return self._followers.add(Iteration(self._cursor(consumer, since, batch)))
+        return self._backend.add(Iteration(self._cursor(consumer, since, batch)))
 
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
@@ -187,7 +190,7 @@ class Notifications:
 
         The subscription determines its start position when `async with` is entered, or else on the first iteration.
         """
-        return self._followers.add(AsyncIteration(self._cursor(consumer, since, batch)))
+        return self._backend.add(AsyncIteration(self._cursor(consumer, since, batch)))
 
     def cursor(self, consumer: str, *, consistency: Consistency = "linearizable") -> int | None:
         """Return the position up to which `consumer` has handled everything, or None for an unknown consumer."""
@@ -237,11 +240,6 @@ class Notifications:
 
     alast = twin(last)
 
-    def _close(self) -> None:
-        """Stop all subscriptions. Called by `Node.close`. Idempotent."""
-        self._is_closed = True
-        self._followers.close()
-
     def _cursor(self, consumer: str | None, since: int | None, batch: int) -> Cursor[Notification]:
         if batch < 1:
             raise Rejected(f"batch={batch} is invalid", subject="batch", remedy="give 1 or more")
@@ -258,16 +256,14 @@ class Notifications:
                     return place
             return await query(lambda tables, _: read_dropped(tables)) if since is None else since
 
-        items = LateStartCursor(StreamCursor(self._host, NAME, begin, _confirm, _read), lambda _: not self._is_closed)
+        items = LateStartCursor(
+            StreamCursor(self._host, NAME, begin, _confirm, _read), lambda _: not self._backend.is_closed
+        )
         if consumer is None:
             return items
         advance = partial(self.advance, consumer)
         aadvance = partial(self.aadvance, consumer)
         return ConsumerCursor(items, attrgetter("position"), advance, aadvance, batch)
-
-    @property
-    def _internals(self) -> NotificationsInternals:
-        return NotificationsInternals(self._close)
 
 
 async def _confirm(query: MachineQuery, position: int) -> None:

@@ -14,8 +14,8 @@ from raftcluster.calls.call import Right, SocketCall
 from raftcluster.calls.protocol import CallRequest
 from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, Refusal
-from raftcluster.internal.private import internals
 from raftcluster.lifecycle.forming.empty_host import Waiting
+from raftcluster.node.backend import NodeBackend
 from raftcluster.node.node_calls import StatusWatch
 from raftcluster.server.call_server import CallServer, OfferedCall, offered_calls, user_name
 from raftcluster.server.client_connection import ClientConnection
@@ -39,7 +39,7 @@ class HostSteps(Protocol):
         """Return True if `reachable_node` may have to restart the node."""
         ...
 
-    def reachable_node(self) -> CoreNode:
+    def reachable_node(self) -> NodeBackend:
         """Open the cluster's port if it is closed, and return the node."""
         ...
 
@@ -69,19 +69,19 @@ class ControlServer(CallServer):
             steps: The owner of further calls, if the service changes its cluster by itself.
         """
 
-        def status(node: CoreNode) -> Value:
-            return {**node.status(), **extra()}
+        def status(node: NodeBackend) -> Value:
+            return {**node.api.status(), **extra()}
 
-        def watch(node: CoreNode, *, every: float = 1.0) -> StatusWatch:
+        def watch(node: NodeBackend, *, every: float = 1.0) -> StatusWatch:
             return StatusWatch(lambda: status(node), every)
 
         calls = offered_calls(node)
         for name, run in (("status", status), ("status.watch", watch)):
-            calls[name] = OfferedCall(replace(calls[name].call, run=run), node)
+            calls[name] = calls[name]._replace(call=replace(calls[name].call, run=run))
         if steps is not None:
             calls |= {call.name: OfferedCall(call, steps) for call in steps.calls}
             for name in _ADMITTING if steps.may_need_restart() else ():
-                calls[name] = OfferedCall(replace(calls[name].call, outlasts_node=True), node)
+                calls[name] = calls[name]._replace(call=replace(calls[name].call, outlasts_node=True))
         super().__init__(node, path, calls, "control")
         self._steps = steps
 
@@ -101,7 +101,7 @@ class ControlServer(CallServer):
     def _facts(self) -> dict[str, Value]:
         """Return the facts about the node, with those for workers, because a `Client` can do all that they can."""
         try:
-            return {**internals(self._node).extensions.worker_facts(), **super()._facts()}
+            return {**self._backend.extensions.worker_facts(), **super()._facts()}
         except RaftclusterError:  # An operator needs this socket most while the node is in trouble.
             return {**self._about, **super()._facts()}
 

@@ -13,16 +13,16 @@ from raftcluster.lifecycle.backup import remote as backups
 from raftcluster.membership import remote as membership
 from raftcluster.node import machine_calls, node_calls
 from raftcluster.node import remote as teardown
-from raftcluster.node.node import CoreNode
+from raftcluster.node.backend import NodeBackend
 from raftcluster.notifications import remote as notifications
 from raftcluster.server.web import remote as web
 
 
-def _metrics(node: CoreNode) -> Value:
+def _metrics(node: NodeBackend) -> Value:
     """Return the node's metrics, for a `MetricsCollector` in another process."""
     from raftcluster.server.metrics import read_metrics  # Most nodes are never asked for them.
 
-    return read_metrics(node, node.status())
+    return read_metrics(node, node.api.status())
 
 
 _METRICS: Final = CallTable()

@@ -21,12 +21,12 @@ from typing import Any, Final, Literal, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config.api import Config, roll_back
+from raftcluster.config.backend import ConfigBackend
 from raftcluster.config.history import ACCESS_LINKS, SHARED_FILE_NAME, Difference, History
 from raftcluster.config.machine import ConfigVersion
 from raftcluster.config.prefix_copy import CopyPosition, Update
 from raftcluster.config.rules import shared_key
 from raftcluster.errors import MissingPrivilege
-from raftcluster.internal.private import internals
 from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import AsyncIteration
 
@@ -103,9 +103,16 @@ def _refusal(action: Action, subject: str) -> MissingPrivilege:
 
 
 class RestrictedOwner(NamedTuple):
-    """A stand-in for the node in `config.*` calls. It has only a `RestrictedConfig`, so calls cannot bypass checks."""
+    """A stand-in for the node in `config.*` calls. It has only restricted parts, so calls cannot bypass checks."""
 
     config: RestrictedConfig
+    config_backend: RestrictedBackend
+
+    @classmethod
+    def of(cls, config: Config, backend: ConfigBackend, rights: KeyRights) -> RestrictedOwner:
+        """Return the stand-in for the clients that have these rights."""
+        restricted = RestrictedBackend(backend, rights)
+        return cls(RestrictedConfig(config, restricted, rights), restricted)
 
 
 class RestrictedConfig:
@@ -115,9 +122,9 @@ class RestrictedConfig:
     method here.
     """
 
-    def __init__(self, config: Config, rights: KeyRights) -> None:
+    def __init__(self, config: Config, backend: RestrictedBackend, rights: KeyRights) -> None:
         self._config = config
-        self._host = config._host  # noqa: SLF001
+        self._backend = backend
         self._rights = rights
         self.local = _RestrictedLocal(config, rights)
         # These methods neither reveal values nor change keys.
@@ -127,7 +134,6 @@ class RestrictedConfig:
         self.verify = config.verify
         self.schemas = config.schemas
         self.reports = config.reports
-        self._internals = internals(config)
 
     # ---- Changes
 
@@ -156,12 +162,8 @@ class RestrictedConfig:
         return await steps.call(self._config.transact, conditions, changes, **options)
 
     def rollback(self, revision: int, prefix: str = "", **options: Any) -> int:
-        found = self._config._named_by(prefix, self.diff(revision, None, prefix))  # noqa: SLF001
+        found = self._backend.named_by(prefix, self.diff(revision, None, prefix))
         return roll_back(found, self.transact, **options)
-
-    def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
-        self._rights.check_type("set", prefix)
-        return self._config._register_schema(prefix, document, version, deadline)  # noqa: SLF001
 
     def unregister(self, prefix: str, **options: Any) -> int:
         self._rights.check_type("delete", prefix)
@@ -188,37 +190,55 @@ class RestrictedConfig:
     # ---- Reads below a prefix
 
     def keys(self, prefix: str = "", **options: Any) -> list[str]:
-        return [key for page in self._key_pages(prefix, **options) for key in page]
-
-    def _key_pages(self, prefix: str, **options: Any) -> Iterator[list[str]]:
-        self._rights.check("read", prefix)
-        for page in self._config._key_pages(prefix, **options):  # noqa: SLF001
-            yield list(filter(self._rights.may_read, page))
+        return [key for page in self._backend.key_pages(prefix, **options) for key in page]
 
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
-        return self._history_of(prefix).log(limit, before)
+        return self._backend.history_of(prefix).log(limit, before)
 
     def at(self, revision: int, prefix: str = "") -> dict[str, ConfigVersion]:
-        return self._history_of(prefix).at(revision)
+        return self._backend.history_of(prefix).at(revision)
 
     def diff(self, first: int, second: int | None = None, prefix: str = "") -> list[Difference]:
-        return self._history_of(prefix).diff(first, second)
-
-    def _history_of(self, prefix: str) -> History:
-        self._rights.check("read", prefix)
-        return History(self._host, prefix, self._rights.may_read)
+        return self._backend.history_of(prefix).diff(first, second)
 
     def awatch(self, prefix: str = "", since: int | str | None = None) -> AsyncIteration[ConfigVersion]:
-        self._rights.check("read", prefix)
-        return self._config._awatch(prefix, since, self._rights.may_read)  # noqa: SLF001
+        return self._backend.awatch(prefix, since)
 
-    def _read_update(self, prefix: str, since: CopyPosition | None) -> Update:
-        self._rights.check("read", prefix)
-        return self._config._read_update(prefix, since, self._rights.may_read)  # noqa: SLF001
 
-    def _read_values(self, prefix: str, node: str | None, consistency: Value) -> Mapping[str, Value]:
-        values = self._config._read_values(prefix, node, consistency)  # noqa: SLF001
+class RestrictedBackend:
+    """The subset of `ConfigBackend` that socket calls use, restricted like `RestrictedConfig`."""
+
+    def __init__(self, backend: ConfigBackend, rights: KeyRights) -> None:
+        self._backend = backend
+        self._rights = rights
+        # These neither reveal values nor change keys.
+        self.named_by = backend.named_by
+        self.worker_problems = backend.worker_problems
+
+    def register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
+        self._rights.check_type("set", prefix)
+        return self._backend.register_schema(prefix, document, version, deadline)
+
+    def key_pages(self, prefix: str, **options: Any) -> Iterator[list[str]]:
+        self._rights.check("read", prefix)
+        for page in self._backend.key_pages(prefix, **options):
+            yield list(filter(self._rights.may_read, page))
+
+    def history_of(self, prefix: str) -> History:
+        self._rights.check("read", prefix)
+        return History(self._backend.host, prefix, self._rights.may_read)
+
+    def read_update(self, prefix: str, since: CopyPosition | None) -> Update:
+        self._rights.check("read", prefix)
+        return self._backend.read_update(prefix, since, self._rights.may_read)
+
+    def read_values(self, prefix: str, node: str | None, consistency: Value) -> Mapping[str, Value]:
+        values = self._backend.read_values(prefix, node, consistency)
         return {name: value for name, value in values.items() if self._rights.may_read(f"{prefix}/{name}")}
+
+    def awatch(self, prefix: str, since: int | str | None) -> AsyncIteration[ConfigVersion]:
+        self._rights.check("read", prefix)
+        return self._backend.awatch(prefix, since, self._rights.may_read)
 
 
 class _RestrictedLocal:

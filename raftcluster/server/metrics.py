@@ -7,9 +7,8 @@ from itertools import accumulate, chain
 from typing import Any, Literal
 
 from raftcluster.extension import Histogram
-from raftcluster.internal.private import internals
 from raftcluster.node.alarms.health import NodeHealth
-from raftcluster.node.node import CoreNode
+from raftcluster.node.backend import NodeBackend
 from raftcluster.server.web.readiness import unready_reason
 from raftcluster.status import NodeStatus, has_leader
 
@@ -19,7 +18,7 @@ Family = tuple[str, str, str, list[Sample]]
 """The name, help text, type and samples of a metric. Workers of other releases rely on this format."""
 
 
-def read_metrics(node: CoreNode, status: NodeStatus) -> list[Family]:
+def read_metrics(node: NodeBackend, status: NodeStatus) -> list[Family]:
     """Return the node's metrics. May be called from any thread except the tick thread."""
     node_labels = {"cluster": status["cluster"], "node": status["name"]}
     families = []
@@ -29,8 +28,8 @@ def read_metrics(node: CoreNode, status: NodeStatus) -> list[Family]:
     return families
 
 
-def _of_node(node: CoreNode, status: NodeStatus) -> Iterator[Family]:
-    disk = internals(node).disk.space
+def _of_node(node: NodeBackend, status: NodeStatus) -> Iterator[Family]:
+    disk = node.disk.space
     product = {row["product"]: 1 for row in status["members"] if row["id"] == status["id"]}
     health = NodeHealth.from_status(status)
     alarms = {(each.code, each.subject, each.level): 1 for each in health.alarms}
@@ -97,9 +96,9 @@ def _of_members(status: NodeStatus) -> Iterator[Family]:
     )
 
 
-def _of_components(node: CoreNode) -> Iterator[Family]:
-    core = internals(node).replication.histograms()
-    for each in [*core, *internals(node).extensions.metrics(taken=[histogram.name for histogram in core])]:
+def _of_components(node: NodeBackend) -> Iterator[Family]:
+    core = node.replication.histograms()
+    for each in [*core, *node.extensions.metrics(taken=[histogram.name for histogram in core])]:
         if isinstance(each, Histogram):
             yield _histogram(each)
         else:

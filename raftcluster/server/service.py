@@ -17,7 +17,6 @@ from raftcluster.calls.call import Right
 from raftcluster.calls.socket_path import CONTROL, WORKERS
 from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import malloc
 from raftcluster.internal.system.directory_owner import check_may_run_node
@@ -27,6 +26,7 @@ from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empt
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.last_failure import forget_failure, note_failure, noting_failure
+from raftcluster.node.backend import NodeBackend
 from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.call_server import CallServer
 from raftcluster.server.control_server import ControlServer, GroupServer, HostSteps, WaitingServer
@@ -52,6 +52,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
 
     node: NodeT
     """The running node. Available once the `with` block has been entered."""
+    _backend: NodeBackend
 
     def __init__(
         self,
@@ -148,22 +149,24 @@ class CoreService[NodeT: CoreNode](Stoppable):
                 # `/live` has already succeeded, so not answering would now count as a failure.
                 self._answer_probes(probes)
             vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
-            self.node = self._open_node()
+            node = self._open_node()
+            self._backend = NodeBackend.of(node)
+            self.node = node
             starting.callback(self.node.close)
-            internals(self.node).own_vote.is_given_up_at_stop = self._gives_up_vote
-            with internals(self.node).supervision.adopting():
+            self._backend.own_vote.is_given_up_at_stop = self._gives_up_vote
+            with self._backend.supervision.adopting():
                 if self._is_dedicated:
                     trimmer = malloc.Trimmer()
                     trimmer.start()
                     starting.callback(trimmer.close)
                 if is_restart and self._wait_for_quorum():  # The clients are waiting for a node that can decide.
-                    internals(self.node).wait_for_merge()
+                    self._backend.wait_for_merge()
                 self._start_servers(starting, probes)
-                for extension in internals(self.node).extensions:
+                for extension in self._backend.extensions:
                     starting.enter_context(extension.serving(self._wait_before_listening))
             self._handover.end_restart()
             # An administrator may stop another member once this service has started, so this node must vote by then.
-            internals(self.node).own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
+            self._backend.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
             self._is_started = True
             if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
@@ -179,7 +182,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
 
     def _notify_stop(self) -> None:
         # A node that changes its cluster is started again in this process, which systemd would kill after this notice.
-        if not internals(self.node).is_leaving() and not self._handover.is_restarting:
+        if not self._backend.is_leaving() and not self._handover.is_restarting:
             self._supervisor.notify("STOPPING=1")
 
     def __exit__(
@@ -191,7 +194,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
             log.info("stopping")
             self._running.close()
             self._was_stopped = False  # The closed node now says why it has ended, until the next start.
-            if (teardown := internals(self.node).teardown_thread()) is not None:
+            if (teardown := self._backend.teardown_thread()) is not None:
                 teardown.join()  # The program may use the directory as soon as it has left the block.
             # A second start in this process may have left a note.
             if self._is_started and self.node.failure is None and self.end_reason != "failed":
@@ -230,7 +233,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
     def _own_end(self) -> EndReason | None:
         if not self._is_started:
             return None
-        if internals(self.node).teardown_thread() is not None:
+        if self._backend.teardown_thread() is not None:
             return "destroyed"
         if self.node.failure is not None:
             return "removed" if isinstance(self.node.failure, Removed) else "failed"
@@ -284,7 +287,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         with _needing_web_extra():
             from raftcluster.server.web.server import WebServer
 
-        return WebServer(self.node, address, self._whole_status)
+        return WebServer(self._backend, address, self._whole_status)
 
     def _whole_status(self) -> NodeStatus:
         return {**self.node.status(), **self._status(), "starting": not self._is_started}

@@ -28,7 +28,6 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.closing import closed_on_error
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.private import internals
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.app import app_arguments
 from raftcluster.lifecycle.standalone import Standalone
@@ -283,7 +282,7 @@ class Cluster:
                 sides[number] = side
         self._sides = sides
         for node in self._healthy().values():
-            internals(node).mesh.recheck()
+            node.recheck_links()
         self._wait(self._is_partitioned, "the links between the groups to close")
         self._wait_for_majority()
 
@@ -344,9 +343,7 @@ class Cluster:
             raise ReplicasDiffer([*exclusions(map(self.path, range(len(self)))), *excluded])
         for leader in leaders:
             report = self._wait(partial(self[leader].verify, deadline=TESTING_SECONDS), "the comparison")
-            of_extensions = [
-                machine for extension in internals(self[leader]).extensions for machine in extension.machines
-            ]
+            of_extensions = self._running(leader).extension_machines()
             program = [*self._program(leader), *of_extensions]
             machines = [each.latest if isinstance(each, Migration) else each for each in program]
             if found := differences(report, [each.name for each in machines if isinstance(each, Replicated)]):
@@ -492,7 +489,7 @@ class Cluster:
         self._nodes[number] = node
         self._numbers[node.id] = number
         for other in self._healthy().values():
-            internals(other).mesh.recheck()  # Make the other nodes dial immediately.
+            other.recheck_links()  # Make the other nodes dial immediately.
         return node
 
     def _end(self, number: int, how: Callable[[ControlledNode], None]) -> None:
@@ -561,7 +558,7 @@ class Cluster:
 
     def _is_partitioned(self) -> bool:
         nodes = self._healthy().items()
-        return all(self._can_reach(number, peer) for number, node in nodes for peer in internals(node).mesh.links())
+        return all(self._can_reach(number, peer) for number, node in nodes for peer in node.linked_peers())
 
     def _is_settled(self) -> bool:
         """Return whether all running nodes follow one leader, are caught up, and have no membership changes pending."""

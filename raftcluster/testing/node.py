@@ -9,8 +9,10 @@ from typing import Any, NamedTuple
 from raftcluster.assembly.node import Node
 from raftcluster.assembly.service import Service
 from raftcluster.consensus.replica import Replica
+from raftcluster.machine import StateMachine
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.migration import Migration
 from raftcluster.node.surroundings import Surroundings
 from raftcluster.transport.certificates import Minted, issue
 
@@ -51,6 +53,18 @@ class ControlledNode(Node):
                 self._closed = True
                 self._runtime.stop(flush_seconds=0)
                 self._undo.close()
+
+    def recheck_links(self) -> None:
+        """Drop the links that the cluster has cut, and dial the missing ones at once."""
+        self._mesh.recheck()
+
+    def linked_peers(self) -> list[str]:
+        """Return the ids of the members to which the node has a link."""
+        return list(self._mesh.links())
+
+    def extension_machines(self) -> list[StateMachine | Migration]:
+        """Return the state machines of the node's extensions."""
+        return [machine for extension in self._extensions for machine in extension.machines]
 
     def position(self) -> Position:
         """Return the node's current `Position`. If the node has stopped, raise its error."""

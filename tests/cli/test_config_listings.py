@@ -11,11 +11,12 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.config import history
 from raftcluster.config.limits import CONFIG_VALUE_BYTES
+from raftcluster.config.remote import ConfigPages
 from raftcluster.internal import limits
-from raftcluster.internal.private import internals
 from raftcluster.internal.records import plain
 from tests.support.commands import run
 from tests.support.helpers import free_ports
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -124,9 +125,9 @@ def test_listing_fails_if_the_node_stops_sending_pages(tmp_path, config, monkeyp
         may_continue.wait(30)
         yield ["second"]
 
-    monkeypatch.setattr(type(config), "_key_pages", stalling_pages)
+    monkeypatch.setattr(type(backend_of(config)), "key_pages", stalling_pages)
     with raftcluster.Client(tmp_path / "node", timeout=2) as client:
-        pages = iter(internals(client.config).pages.keys(""))
+        pages = iter(ConfigPages(client._client).keys(""))
         try:
             assert next(pages) == ["first"]
             with pytest.raises(raftcluster.Unavailable, match="timed out"):

@@ -18,6 +18,7 @@ from raftcluster.cli.common import read_token, secret
 from raftcluster.cli.main import main
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
@@ -69,7 +70,7 @@ class Site:
         self.node = cluster[0]
         self.directory = cluster.path(0)
         self.folder = folder
-        self.now = self.node.greylist.records._internals.header()["time"] // 1000
+        self.now = backend_of(self.node.greylist.records).header()["time"] // 1000
         (folder / "dump").write_text(DUMP.format(sender="anna", now=self.now))
         (folder / "options").write_text("--delay=120")
 

@@ -21,6 +21,7 @@ from raftcluster.internal.arguments import to_seconds
 from raftcluster.mail.greylist.machine.settings import waits_of
 from raftcluster.mail.greylist.reply import to_reply
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient, request
 from tests.support.zones import BERLIN, zone
 
@@ -216,7 +217,7 @@ def test_list_commands_name_the_effect_and_mark_stored_mistakes(service: Service
     assert "1 with the effect greylist" in imported
     assert "warning" not in run(service, "greylist", "lists", "show").stdout.lower()
 
-    uploads = service.node.greylist.lists._internals
+    uploads = backend_of(service.node.greylist.lists)
     uploads.put_part(32 * "a", 0, ["allow", "sender", ["smtp:ben@a.example"], [""]])
     uploads.put_file("old", "", 32 * "a", [["added", [4 * [""]], 1]])
     shown = run(service, "greylist", "lists", "show").stdout.splitlines()

@@ -20,9 +20,11 @@ from raftcluster.internal import limits
 from raftcluster.internal.waiting import cursors as stream
 from raftcluster.internal.waiting.aio import Iteration
 from raftcluster.internal.waiting.cursors import FellBehind
+from tests.support.builders import make_config
 from tests.support.helpers import eventually
 from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 
 @pytest.fixture
@@ -32,9 +34,9 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def config(host: LocalHost) -> Iterator[Config]:
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
     yield config
-    config._close()
+    backend_of(config).close()
 
 
 def test_keys_can_be_set_read_listed_and_deleted(host: LocalHost, config: Config) -> None:
@@ -322,7 +324,7 @@ def test_closing_the_configuration_ends_all_watches(config: Config) -> None:
     watch = config.watch()
     thread = threading.Thread(target=list, args=(watch,))
     thread.start()
-    config._close()
+    backend_of(config).close()
     thread.join(60)
     assert not thread.is_alive()
 
@@ -349,7 +351,7 @@ def test_watches_deliver_each_change_once_under_concurrent_writes(
     for thread in threads:
         thread.join()
     eventually(lambda: [len(changes) for changes in seen] == [400, 100, 400], what="all changes seen")
-    config._close()
+    backend_of(config).close()
     for thread in readers:
         thread.join(60)
     assert [change.revision for change in seen[0]] == [change.revision for change in seen[2]] == list(range(1, 401))
@@ -373,7 +375,7 @@ def test_watch_does_not_poll_while_idle(host: LocalHost, config: Config, monkeyp
     for number in range(20):
         config.set("a", number)
         eventually(lambda wanted=number + 1: len(seen) == wanted, what="the change seen")  # type: ignore[misc]
-    config._close()
+    backend_of(config).close()
     thread.join(60)
     assert reads <= 3 * 20 + 2
 
@@ -396,7 +398,7 @@ def test_unreferenced_watch_is_garbage_collected(config: Config) -> None:
     for _ in range(10):
         config.watch()
     gc.collect()
-    assert len(config._followers._known) == 0
+    assert len(backend_of(config)._followers._known) == 0
 
 
 def test_asynchronous_watch_delivers_changes_in_order(config: Config) -> None:

@@ -23,8 +23,10 @@ from raftcluster.config.rules import CyclicValue, InvalidValue, RevisionMismatch
 from raftcluster.errors import OutcomeUnknown, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.machines.machine_parts import STATE
+from tests.support.builders import make_config
 from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 LARGE = 600_000
 """A size in bytes that exceeds the limit of a log entry."""
@@ -89,9 +91,9 @@ def host() -> FaultyHost:
 
 @pytest.fixture
 def config(host: FaultyHost) -> Iterator[Config]:
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
     yield config
-    config._close()
+    backend_of(config).close()
 
 
 def test_all_read_methods_support_large_values(host: FaultyHost, config: Config) -> None:
@@ -183,7 +185,7 @@ def test_large_values_are_validated_against_the_schema(host: FaultyHost, config:
     config.register("filter", Filter)
     config.set("filter/rules", {"body": text(1), "limit": 2})
     assert config.load("filter").rules == Rules(text(1), 2)
-    bystander = Config(host, MemoryRows())
+    bystander = make_config(host, MemoryRows())
     for value in ({"body": text(2), "limit": "x"}, text(2)):
         with pytest.raises(InvalidValue):
             bystander.set("filter/rules", value)
@@ -325,7 +327,7 @@ def test_blobs_are_kept_only_while_the_history_references_them(changes: list[tup
         patched.setattr(config_machine, "HISTORY_BYTES", 700)
         hosts = [FaultyHost(), FaultyHost()]
         for host in hosts:
-            config = Config(host, MemoryRows())
+            config = make_config(host, MemoryRows())
             for key, salt, given_up in changes:
                 value = text(salt, 90 + salt) if salt is not None and salt > 1 else salt
                 host.faults = [None, None, ("before", Unavailable("killed"))] if given_up else []

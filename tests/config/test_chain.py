@@ -13,12 +13,13 @@ from hypothesis import strategies as st
 from raftcluster import codec
 from raftcluster.config import history
 from raftcluster.config import machine as config_machine
-from raftcluster.config.api import Config
 from raftcluster.config.change_chain import ProofPosition, prove, read_proof
 from raftcluster.config.machine import CHANGES, HEAD, HISTORY, KEPT, VALUES, ConfigMachine, digest_of
 from raftcluster.internal.machines.machine_parts import NUMBER
+from tests.support.builders import make_config
 from tests.support.histories import shorten_histories
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
+from tests.support.parts import backend_of
 
 
 class RevisedConfig:
@@ -26,7 +27,7 @@ class RevisedConfig:
 
     def __init__(self) -> None:
         self.host = LocalHost([ConfigMachine()])
-        self.config = Config(self.host, MemoryRows())
+        self.config = make_config(self.host, MemoryRows())
         self.rows: LocalTables = self.host.tables["config"]
         for number in range(6):
             self.config.set("a", number, author="me", reason="why")
@@ -39,7 +40,7 @@ class RevisedConfig:
 def cluster() -> Iterator[RevisedConfig]:
     cluster = RevisedConfig()
     yield cluster
-    cluster.config._close()
+    backend_of(cluster.config).close()
 
 
 def test_unmodified_history_passes_verification(cluster: RevisedConfig) -> None:
@@ -48,7 +49,7 @@ def test_unmodified_history_passes_verification(cluster: RevisedConfig) -> None:
     assert proof == RevisedConfig().config.verify()
     cluster.config.set("a", 9)
     assert cluster.config.verify().digest != proof.digest
-    empty = Config(LocalHost([ConfigMachine()]), MemoryRows()).verify()
+    empty = make_config(LocalHost([ConfigMachine()]), MemoryRows()).verify()
     assert (empty.first, empty.last, empty.bad) == (1, 0, None)
 
 
@@ -71,7 +72,7 @@ def test_verify_tolerates_concurrent_config_changes(cluster: RevisedConfig, monk
 def test_history_is_verified_in_small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """A step runs on the tick thread."""
     host = LocalHost([ConfigMachine()])
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
     for number in range(10):
         config.transact([], [("set", f"k/{key}", number) for key in range(200)])
     rows, place, most = host.tables["config"], ProofPosition(), 0
@@ -192,7 +193,7 @@ def test_rewritten_history_has_a_different_digest(cluster: RevisedConfig) -> Non
     """The whole chain is recomputed: only a digest noted elsewhere reveals it."""
     before = cluster.config.verify().digest
     forger = LocalHost([ConfigMachine()])
-    forged = Config(forger, MemoryRows())
+    forged = make_config(forger, MemoryRows())
     for entry in reversed(cluster.config.log()):
         if entry.key == "a":
             forged.set("a", entry.value, author="somebody else", reason=entry.reason)
@@ -216,7 +217,7 @@ def test_hash_chain_verifies_after_history_is_pruned(
         patched.setattr(config_machine, "CONFIG_CHANGES", listed)
         patched.setattr(history, "ROWS", 2)
         host = LocalHost([ConfigMachine()])
-        config = Config(host, MemoryRows())
+        config = make_config(host, MemoryRows())
         for key, value in changes:
             before = config.get(key)
             if value is None and before is None:

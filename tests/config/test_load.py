@@ -21,6 +21,7 @@ from raftcluster.config.usable_values import Version, usable_values
 from raftcluster.errors import Refusal
 from raftcluster.testing import Cluster
 from tests.support.local_node import LocalNode
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -37,7 +38,7 @@ class MoreLimits(Limits):
 def node() -> Iterator[LocalNode]:
     node = LocalNode()
     yield node
-    node.config._close()
+    backend_of(node.config).close()
 
 
 @pytest.fixture
@@ -200,10 +201,10 @@ def test_mistyped_value_is_ignored_and_raises_an_alarm(is_worker: bool, is_overr
         operator.set("gateway/until", "24.12.2027", **where)
         operator.set("gateway/per_hour", 5)
         assert program.load("gateway", consistency="linearizable") == Holiday(date(2027, 12, 23), 5)
-        assert "until" in node._alarms()["config"]
+        assert "until" in backend_of(node).alarms()["config"]
         operator.set("gateway/until", "2027-12-24", **where)
         assert program.load("gateway", consistency="linearizable") == Holiday(date(2027, 12, 24), 5)
-        assert node._alarms() == {}
+        assert backend_of(node).alarms() == {}
 
 
 def test_forgotten_value_is_not_replaced_by_the_default() -> None:

@@ -9,9 +9,9 @@ import pytest
 
 from raftcluster import codec
 from raftcluster.config import machine
-from raftcluster.config.api import Config
 from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.internal import limits
+from tests.support.builders import make_config
 from tests.support.helpers import eventually
 from tests.support.histories import shorten_histories
 from tests.support.local_host import MachineHost, MemoryRows
@@ -60,7 +60,7 @@ def host(monkeypatch):
 
 @pytest.fixture
 def config(host):
-    with closing_part(Config(host, MemoryRows())) as config:
+    with closing_part(make_config(host, MemoryRows())) as config:
         yield config
 
 

@@ -13,9 +13,10 @@ from raftcluster.config import reconciler
 from raftcluster.config.api import Config
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.errors import Rejected, Unavailable
+from tests.support.builders import make_config
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import LocalHost, MemoryRows
-from tests.support.parts import closing_part
+from tests.support.parts import backend_of, closing_part
 
 
 @pytest.fixture
@@ -26,9 +27,9 @@ def host(monkeypatch: pytest.MonkeyPatch) -> LocalHost:
 
 @pytest.fixture
 def config(host: LocalHost) -> Iterator[Config]:
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
     yield config
-    config._close()
+    backend_of(config).close()
 
 
 class RecordingCallback:
@@ -123,7 +124,7 @@ def test_callback_does_not_receive_stale_values_at_startup(
 
     monkeypatch.setattr(host, "query", trailing)
     callback = RecordingCallback()
-    with closing_part(Config(host, MemoryRows())) as started:
+    with closing_part(make_config(host, MemoryRows())) as started:
         started.apply("a/", callback)
         assert eventually(lambda: callback.seen) == [({"a/x": 2}, 2)]
 

@@ -24,6 +24,7 @@ from raftcluster.config.rules import InvalidValue, RevisionMismatch, ValueTooLar
 from raftcluster.config.schema import Validation, check_document, check_setting
 from raftcluster.errors import FrameError, Rejected, Unavailable
 from raftcluster.internal import limits
+from tests.support.builders import make_config
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 
@@ -35,7 +36,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def config(host: LocalHost) -> Config:
-    return Config(host, MemoryRows())
+    return make_config(host, MemoryRows())
 
 
 class Small(enum.IntEnum):
@@ -159,7 +160,7 @@ def test_accepted_keys_are_lowercase_ascii_and_stored_verbatim(text: str) -> Non
     """Keys are ASCII in lower case, so nothing is normalised."""
     host = LocalHost([ConfigMachine()])
     try:
-        Config(host, MemoryRows()).set(text, 1)
+        make_config(host, MemoryRows()).set(text, 1)
     except Rejected:
         assert not host.tables["config"].rows[VALUES]
     else:
@@ -202,7 +203,7 @@ VALUES_OF_ALL_KINDS = st.recursive(
 @given(VALUES_OF_ALL_KINDS)
 def test_arbitrary_config_values_round_trip(value: Any) -> None:
     host = LocalHost([ConfigMachine()])
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
     config.set("a", value)
     assert codec.pack(config.get("a")) == codec.pack(value)
     assert config.transact([("a", "value", value)], [("set", "a", value)]) == 2
@@ -322,7 +323,7 @@ def test_registering_a_schema_validates_all_existing_values(config: Config, monk
 
 def test_conditional_updates_are_not_lost(host: LocalHost) -> None:
     """Ten threads at the APIs of two nodes increment one counter, each on the condition that it is unchanged."""
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
     config.set("n", 0)
     conflicts: list[int] = []
 

@@ -13,6 +13,7 @@ from raftcluster.config.machine import ConfigMachine
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.schema import Validation, check_document, check_setting
 from raftcluster.errors import Rejected
+from tests.support.builders import make_config
 from tests.support.local_host import LocalHost, MemoryRows
 
 
@@ -60,7 +61,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def config(host: LocalHost) -> Config:
-    return Config(host, MemoryRows())
+    return make_config(host, MemoryRows())
 
 
 @pytest.mark.parametrize("model", [Antispam, PydanticAntispam])
@@ -68,7 +69,7 @@ def test_out_of_range_values_are_rejected_by_both_proposer_and_state_machine(
     host: LocalHost, config: Config, model: Any
 ) -> None:
     assert config.register("antispam", model) == 1
-    bystander = Config(host, MemoryRows())  # a process that has registered nothing
+    bystander = make_config(host, MemoryRows())  # a process that has registered nothing
     before = host.index
     for key, value in (
         ("antispam/low", 11),
@@ -137,12 +138,12 @@ def test_highest_schema_version_takes_precedence(host: LocalHost, config: Config
 
     assert config.register("antispam", Antispam, version=1) == 1
     proposals = host.proposals
-    assert Config(host, MemoryRows()).register("antispam", Antispam, version=1) == 1
+    assert make_config(host, MemoryRows()).register("antispam", Antispam, version=1) == 1
     assert host.proposals == proposals, "what is in force is not proposed again"
     with pytest.raises(InvalidValue, match="raise its version"):
         config.register("antispam", Wider, version=1)
     assert config.register("antispam", Wider, version=2) == 2
-    assert Config(host, MemoryRows()).register("antispam", Antispam, version=1) == 2
+    assert make_config(host, MemoryRows()).register("antispam", Antispam, version=1) == 2
     config.set("antispam/low", 99)
     assert [(each.prefix, each.version) for each in config.schemas()] == [("antispam", 2)]
     with pytest.raises(InvalidValue, match="antispam/low is 99, out of range: maximum 10"):

@@ -18,6 +18,7 @@ from raftcluster.config.api import Config
 from raftcluster.config.blobs import parts_of
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from tests.support.builders import make_config
 from tests.support.local_host import LocalHost, MemoryRows
 from tests.support.parts import closing_part
 
@@ -63,7 +64,7 @@ class SlowLinkHost(LocalHost):
 @contextmanager
 def config_on(line: SlowLinkHost) -> Iterator[Config]:
     peers = uploads.Peers(line.distance, line.wait, lambda: not line.has_old_member)
-    with pytest.MonkeyPatch.context() as patch, closing_part(Config(line, MemoryRows(), peers=peers)) as config:
+    with pytest.MonkeyPatch.context() as patch, closing_part(make_config(line, MemoryRows(), peers=peers)) as config:
         patch.setattr(api, "time", line)
         patch.setattr(uploads, "time", line)
         yield config

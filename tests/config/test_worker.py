@@ -21,7 +21,7 @@ from raftcluster.config.rules import InvalidValue
 from raftcluster.config.worker_problems import KEPT_SECONDS, KEPT_WORKERS, WorkerProblems
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
-from tests.support.parts import method_or_internal
+from tests.support.parts import backend_of, method_or_internal
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -51,7 +51,7 @@ class Scores(msgspec.Struct):
 def node() -> Iterator[LocalNode]:
     node = LocalNode()
     yield node
-    node.config._close()
+    backend_of(node.config).close()
 
 
 @pytest.fixture
@@ -132,15 +132,15 @@ def test_alarm_stays_active_while_any_worker_callback_fails(node, server, worker
 
     node.config.set("scores/tag", "five")
     worker.config.apply("scores/", apply)
-    assert "in a worker, scores/: ValueError" in eventually(node.config._alarms)["config"]
+    assert "in a worker, scores/: ValueError" in eventually(backend_of(node.config).alarms)["config"]
     with Worker(server.path, timeout=60) as other:
         is_applied = threading.Event()
         other.config.apply("scores/", lambda values, revision: is_applied.set())
         assert is_applied.wait(60)
-    assert node.config._alarms()
+    assert backend_of(node.config).alarms()
 
     node.config.set("scores/tag", "5")
-    eventually(lambda: not node.config._alarms())
+    eventually(lambda: not backend_of(node.config).alarms())
 
 
 def test_node_reports_the_revision_applied_by_its_workers(node, worker):
@@ -228,7 +228,7 @@ def test_callback_can_unregister_itself_and_be_registered_again(config):
 def test_unregistering_a_failing_callback_clears_its_alarm(node, config):
     with config.apply("a/", lambda values, revision: values["a/missing"]):
         eventually(lambda: any(each.problem for each in node.config.reports()))
-    eventually(lambda: not node.config._alarms())
+    eventually(lambda: not backend_of(node.config).alarms())
     eventually(lambda: not any(each.problem for each in node.config.reports()))
 
 
@@ -252,30 +252,31 @@ def test_worker_is_garbage_collected_after_its_callback_is_unregistered(server):
 def test_hung_callback_triggers_an_alarm_until_it_returns(release, node, config):
     revision = config.set("a/x", 1)
     config.apply("a/", lambda values, revision: release.wait(60))
-    assert "a/: the callback has not returned" in eventually(node.config._alarms)["config"]
+    assert "a/: the callback has not returned" in eventually(backend_of(node.config).alarms)["config"]
     eventually(lambda: any("not returned" in each.problem for each in node.config.reports()))
 
     # A worker repeats its report, so the alarm outlasts the report's expiry.
-    node.config._worker_problems._problems.clear()
-    eventually(node.config._alarms)
+    backend_of(node.config).worker_problems._problems.clear()
+    eventually(backend_of(node.config).alarms)
 
     release.set()
-    eventually(lambda: not node.config._alarms())
+    eventually(lambda: not backend_of(node.config).alarms())
     eventually(lambda: [(each.revision, each.problem) for each in node.config.reports()] == [(revision, "")])
 
 
 def test_close_waits_for_a_hung_callback(release, node, config, monkeypatch):
     returned = []
     config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
-    eventually(node.config._alarms)
-    join = config._reconciler.join
+    eventually(backend_of(node.config).alarms)
+    reconciler = getattr(backend_of(config), "reconciler", None) or backend_of(config)._reconciler
+    join = reconciler.join
 
     def outlast_any_timeout(seconds):
         if seconds is None:
             release.set()
             join()
 
-    monkeypatch.setattr(config._reconciler, "join", outlast_any_timeout)
+    monkeypatch.setattr(reconciler, "join", outlast_any_timeout)
     method_or_internal(config, "close")()
     assert returned == [True]
 
@@ -289,7 +290,7 @@ def test_request_with_an_unknown_argument_is_rejected(worker, caplog):
 def test_close_does_not_wait_forever_for_a_hung_callback(release, node, config, monkeypatch):
     returned = []
     callback = config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
-    eventually(node.config._alarms)
+    eventually(backend_of(node.config).alarms)
     monkeypatch.setattr("raftcluster.internal.limits.CALL_SECONDS", 0.05)
     callback.close()
     method_or_internal(config, "close")()

@@ -17,6 +17,7 @@ from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS
 from tests.support.clusters import Cluster
 from tests.support.digests import digest
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -130,7 +131,12 @@ def test_alarm_is_raised_when_a_snapshot_transfer_cannot_keep_up_with_the_log(
 
         # Greylist checks at the receiver do not wait for the transfer.
         greylist = receiver.greylist
-        eventually(lambda: greylist._decider.seconds_to_wait(greylist._settings.refresh(), 2.0) == LEAST_SECONDS)
+        eventually(
+            lambda: (
+                backend_of(greylist).decider.seconds_to_wait(backend_of(greylist).settings.refresh(), 2.0)
+                == LEAST_SECONDS
+            )
+        )
 
         # The log outgrows what the sender may retain, which raises an alarm.
         write(cluster, 30, "x" * 10_000)

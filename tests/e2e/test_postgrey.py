@@ -14,13 +14,14 @@ from typing import Final
 
 import pytest
 
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.stages import allowed_clients
 from raftcluster.mail.policy.server import PolicyServer
 from tests.e2e.postgrey_scenario import Row, Step, postgrey
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 
 HOUR: Final = 3_600
@@ -146,12 +147,12 @@ ROWS: Final[dict[str, Row]] = {
 
 @contextmanager
 def ours(host: LocalHost, row: Row) -> Iterator[PolicyClient]:
-    greylist = Greylist(host)
+    greylist = make_greylist(host)
     if row.settings:
         greylist.configure(row.settings)
     for entry in row.lists:
         greylist.lists.add(*entry)
-    server = PolicyServer(greylist, "inet:127.0.0.1:0")
+    server = PolicyServer(backend_of(greylist), "inet:127.0.0.1:0")
     server.start()
     try:
         with PolicyClient(server.address) as client:

@@ -23,6 +23,7 @@ from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.notifications.api import Notifications
+from tests.support.builders import make_config
 from tests.support.local_host import LocalHost, MemoryRows
 
 ITERATED = "gives what waits when it is iterated over; see its own twin, or asyncio.to_thread"
@@ -91,7 +92,7 @@ class BlockingHost(LocalHost):
 
 def test_async_call_does_not_block_the_event_loop() -> None:
     host = BlockingHost()
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
 
     async def both() -> tuple[int, Any]:
         setting = asyncio.create_task(config.aset("a/b", 5, reason="so"))

@@ -17,6 +17,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.policy.server import PolicyServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
@@ -106,7 +107,7 @@ def test_checks_are_answered_with_the_node_up_without_a_quorum_and_down(tmp_path
         node, worker = cluster.nodes[0], cluster.worker(0)
         node.greylist.configure({"on_unavailable": on_unavailable})
         address = f"unix:{Path(worker.path).with_name('policy.sock')}"
-        with closing(PolicyServer(node.greylist, address)) as server:
+        with closing(PolicyServer(backend_of(node.greylist), address)) as server:
             server.start()
             handler.hang()
             try:

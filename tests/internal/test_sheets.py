@@ -13,8 +13,8 @@ from raftcluster import Refusal, Rejected
 from raftcluster.hosts.discovery.named_hosts import hosts_in_file
 from raftcluster.internal.text_files import to_text
 from raftcluster.mail.greylist.importers import triplet_csv
-from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.machine import ListsMachine
+from tests.support.builders import make_lists
 from tests.support.local_host import LocalHost
 from tests.support.sheets import saved_sheet
 
@@ -53,7 +53,7 @@ def test_every_form_gives_the_same_list(about: str, random: Random, tmp_path: Pa
     titles = {"pattern": pattern_titles, "action": ["action", "Effect"], "comment": ["comment", "Notes"]}
     rows = [{"pattern": pattern, "action": action, "comment": "blocked; or, not"} for pattern, action, _ in entries]
     for _ in range(FORMS):
-        lists = GreylistLists(LocalHost([ListsMachine()]))
+        lists = make_lists(LocalHost([ListsMachine()]))
         (tmp_path / "list.csv").write_bytes(content := saved_sheet(titles, rows, random))
         assert lists.load(tmp_path / "list.csv", about=about)["warnings"] == [], content
         shown = {"{effect} {kind} {pattern} {comment}".format(**each) for each in lists.show()["entries"]}

@@ -19,8 +19,10 @@ from raftcluster.internal.host import Completion
 from raftcluster.leases.api import Leases
 from raftcluster.leases.holder import Lease
 from raftcluster.leases.machine import LeaseHeld, LeaseLost, LeaseMachine
+from tests.support.builders import make_leases
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 
 
 class Clock:
@@ -45,9 +47,9 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def leases(host: LocalHost) -> Iterator[Leases]:
-    leases = Leases(host)
+    leases = make_leases(host)
     yield leases
-    leases._close()
+    backend_of(leases).close()
 
 
 def holds(lease: Lease) -> bool:
@@ -110,7 +112,7 @@ def test_waiter_acquires_the_lease_once_it_is_released(leases: Leases) -> None:
     thread.join(60)
     assert got == [True]
     assert second.token == 2
-    leases._close()
+    backend_of(leases).close()
     assert loss_reasons == ["the node was closed"]
     assert not second.held
     assert [each.released for each in leases.list()] == [False], "its job may be at work yet"
@@ -188,12 +190,12 @@ def test_acquire_fails_if_the_lease_expires_before_the_response_arrives(host: Lo
     lease = lease_with_clock(host, clock, [])
     assert not lease.acquire()
     assert not lease.held
-    assert Leases(host).list() == [], "the next one need not wait for the term"
+    assert make_leases(host).list() == [], "the next one need not wait for the term"
 
 
 def test_holder_is_notified_when_its_lease_is_taken_over(host: LocalHost) -> None:
     """Cluster time leaps, as after the restart of a majority; the holder's own clock does not show it."""
-    leases, loss_reasons = Leases(host), list[str]()
+    leases, loss_reasons = make_leases(host), list[str]()
     lease = leases("job", on_lost=loss_reasons.append, seconds=100)
     assert lease.acquire()
     host.now += 200_000
@@ -201,7 +203,7 @@ def test_holder_is_notified_when_its_lease_is_taken_over(host: LocalHost) -> Non
     eventually(lambda: loss_reasons == ["the cluster has ended it"], what="the holder is told")
     assert not lease.held
     assert not lease.release()
-    leases._close()
+    backend_of(leases).close()
 
 
 def test_holder_is_notified_of_lease_loss_after_the_node_stops(
@@ -250,7 +252,7 @@ def test_failing_on_lost_callback_does_not_block_other_callbacks(leases: Leases)
 
     held = [leases(name, on_lost=lost) for name in ("one", "two")]
     assert all(lease.acquire() for lease in held)
-    leases._close()
+    backend_of(leases).close()
     assert loss_reasons == ["the node was closed"] * 2
     assert not any(lease.held for lease in held)
 
@@ -413,7 +415,7 @@ def test_on_lost_callback_can_cancel_an_async_task(leases: Leases, host: LocalHo
 
         async def job() -> None:
             async with leases("job", on_lost=lost):
-                await asyncio.to_thread(leases._close)
+                await asyncio.to_thread(backend_of(leases).close)
                 await asyncio.Event().wait()
 
         task = asyncio.ensure_future(job())

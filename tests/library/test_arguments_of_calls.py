@@ -77,7 +77,7 @@ def test_error_message_for_an_oversized_result_is_stable(cluster: Cluster) -> No
     assert caught.value.message == "an answer of 20000 bytes"
 
 
-@pytest.mark.parametrize("method", ["greylist.lists.changes", "greylist.records._internals.acts", "notifications.list"])
+@pytest.mark.parametrize("method", ["greylist.lists.changes", "greylist.records._backend.acts", "notifications.list"])
 def test_after_argument_must_be_a_number(cluster: Cluster, method: str) -> None:
     node = cluster[0]
     node.greylist.lists.add("allow", "sender-domain", "example.org", replace=True)
@@ -100,7 +100,7 @@ def test_after_argument_must_be_a_number(cluster: Cluster, method: str) -> None:
         "members.log",
         "greylist.settings_history",
         "greylist.lists.changes",
-        "greylist.records._internals.acts",
+        "greylist.records._backend.acts",
     ],
 )
 def test_non_numeric_limit_is_rejected(cluster: Cluster, method: str) -> None:

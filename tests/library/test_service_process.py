@@ -226,13 +226,13 @@ def test_stop_ends_the_wait_but_not_the_node(kind, data):
 
 @pytest.mark.usefixtures("default_call_deadlines")
 def test_serve_has_the_defaults_of_service_except_for_the_policy_port(data, monkeypatch):
-    def record(path, **arguments):
+    def record(service, path, **arguments):
         given.update(arguments)
         raise raftcluster.Rejected("the arguments are recorded")
 
     given = {}
     parameters = inspect.signature(raftcluster.Node).parameters | inspect.signature(Service).parameters
-    monkeypatch.setattr(raftcluster, "Service", record)
+    monkeypatch.setattr(Service, "__init__", record)
     monkeypatch.delenv("RAFTCLUSTER_NAMESERVERS", raising=False)
     assert "the arguments are recorded" in commands.run(data, "serve").stderr
     given["release"] = "{}:{}".format(*given["release"])

@@ -18,6 +18,7 @@ from raftcluster.internal.waiting import call_threads, steps
 from raftcluster.server.call_server import CallServer
 from raftcluster.testing import Cluster
 from tests.support.helpers import NEVER_SECONDS, PATIENCE_SECONDS, eventually
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -165,10 +166,10 @@ def test_blocking_call_in_an_event_loop_stays_on_its_thread(cluster):
 
 
 def test_changes_of_other_keys_share_one_report(monkeypatch):
-    monkeypatch.setattr("raftcluster.config.api.REPORT_SECONDS", NEVER_SECONDS)
+    monkeypatch.setattr("raftcluster.config.backend.REPORT_SECONDS", NEVER_SECONDS)
     with Cluster(1, replay=False) as cluster:
         config = cluster[0].config
-        reconciler = config._reconciler
+        reconciler = backend_of(config).reconciler
 
         def reported():
             return [each.revision for each in config.reports()]

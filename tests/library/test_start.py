@@ -31,6 +31,7 @@ from tests.library.generated_calls import BODY, Jobs, Notes, Runs
 from tests.library.start_cases import arguments_of, method_of
 from tests.support.clusters import SECONDS, join_with_retries
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 from tests.support.real_nodes import with_the_usual_deadline
 
@@ -377,7 +378,7 @@ def test_canceled_async_greylist_check_is_still_logged(site: Path, is_batch: boo
 
     with started(site, "voter") as (node, _):
         for is_on_thread in (False, True):
-            monkeypatch.setattr(node.greylist, "_may_block", partial(bool, is_on_thread))
+            monkeypatch.setattr(backend_of(node.greylist), "may_block", partial(bool, is_on_thread))
             asyncio.run(cancel(node.greylist))
         with quorum(site, node):
             eventually(lambda: [entry.source for entry in node.maillog.read()].count("api") == 2)

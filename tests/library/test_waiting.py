@@ -22,6 +22,7 @@ from raftcluster.objects.definition import Definition
 from raftcluster.objects.rows import ObjectRows
 from raftcluster.testing import Cluster
 from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -432,7 +433,7 @@ def start_waiters(pool: Executor, host: Node | Worker) -> list[Any]:
         pool.submit(lambda: asyncio.run(alock())),
     ]
     eventually(lambda: waiters(host._objects.lines("jobs")) == 2)
-    eventually(lambda: waiters(host.lease._lines) == 2)
+    eventually(lambda: waiters(backend_of(host.lease).lines) == 2)
     return futures
 
 

@@ -17,6 +17,7 @@ from raftcluster.lifecycle.backup import schedule
 from raftcluster.lifecycle.backup.schedule import DAY, KEY, ScheduledBackups
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -45,11 +46,13 @@ def test_newest_backups_are_kept_across_failures_and_restarts(data: Path, monkey
         now += DAY
         wait_for(1, 2)
         with monkeypatch.context() as patch:
-            patch.setattr(node.backups, "_content", lambda with_mail: iter([b"damaged"]))
+            patch.setattr(backend_of(node.backups), "_content", lambda with_mail: iter([b"damaged"]))
             now += DAY
             eventually(lambda: "backup" in node.status()["alarms"])
             assert (folder / name(1)).exists(), "a bad backup replaces no good one"
-            patch.setattr(node.backups, "_content", lambda with_mail: iter([(folder / "absent").read_bytes()]))
+            patch.setattr(
+                backend_of(node.backups), "_content", lambda with_mail: iter([(folder / "absent").read_bytes()])
+            )
             eventually(lambda: "No such file" in str(node.backups.status()["failure"]), what="the latest error")
         wait_for(2, 3)
         eventually(lambda: "backup" not in node.status()["alarms"])

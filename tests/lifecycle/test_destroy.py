@@ -23,6 +23,7 @@ from raftcluster.storage.directory import archive
 from tests.support.clusters import SECONDS, Cluster, destroy_without
 from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually, free_ports
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
@@ -220,7 +221,7 @@ def test_node_left_over_from_a_destroyed_cluster_raises_an_alarm(
         alarm = eventually(lambda: back.status()["alarms"].get("alone", ""), SECONDS, "an alarm")
         assert "raftcluster destroy --this-host" in alarm
         assert (away / "node.json").exists()
-        assert back._bury(tombstone(three, 0, cluster_id)) == event_id
+        assert backend_of(back).bury(tombstone(three, 0, cluster_id), "a file") == event_id
         eventually(lambda: not away.exists(), SECONDS, "it is torn down")
 
 
@@ -243,9 +244,11 @@ def test_node_is_not_wiped_by_a_forged_destroy_record(three: Cluster, running: b
     try:
         for bad in others:
             with pytest.raises(RaftclusterError):
-                back._bury(bad) if back is not None else raftcluster.bury(away, bad)
+                backend_of(back).bury(bad, "a file") if back is not None else raftcluster.bury(away, bad)
         assert (away / "node.json").exists(), "nothing but the proof does it"
-        assert (back._bury(proof) if back is not None else raftcluster.bury(away, proof)) == event_id
+        assert (
+            backend_of(back).bury(proof, "a file") if back is not None else raftcluster.bury(away, proof)
+        ) == event_id
         eventually(lambda: not away.exists(), SECONDS, "it is torn down")
     finally:
         if back is not None:

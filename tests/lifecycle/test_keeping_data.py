@@ -16,7 +16,6 @@ from raftcluster import AlreadyDelivered, Envelope, Node, UnknownMessage
 from raftcluster.errors import DataVersion, Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
-from raftcluster.internal.private import internals
 from raftcluster.mail.quarantine import merging
 from raftcluster.mail.quarantine.copies import sweeper
 from raftcluster.mail.quarantine.machine import read_message
@@ -28,6 +27,7 @@ from tests.lifecycle.crash_points import MERGED, MOVE
 from tests.support.commands import run
 from tests.support.counter import Counter
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.quarantine_nodes import HOLDING, add_voter, address, file_of, hold, message
 from tests.support.served import program, started
 from tests.support.smtp_server import SmtpServer
@@ -285,7 +285,7 @@ def test_message_whose_id_is_taken_gets_another(cluster, host, start, smtp):
         envelope = Envelope("a@example.net")
         envelope.rcpt("b@example.org")
         node._mail.quarantine.held_mail.store.put(ident, body)
-        internals(node.quarantine).capture(
+        backend_of(node.quarantine).capture(
             envelope, hashlib.sha256(body).digest(), len(body), ident, "", None, ident, 30
         )
 

@@ -14,6 +14,7 @@ from raftcluster.status import has_leader
 from raftcluster.testing import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -42,7 +43,7 @@ def test_log_and_counts_show_the_fallback_of_the_worker(setting, argument, logge
         assert [each.action for each in verdicts] == [argument] * 3
         cluster[0].maillog.flush()
         assert [each.action for each in cluster[0].maillog.read() if each.sender == mail["sender"]] == [logged] * 3
-        assert cluster[0].greylist._degraded.by_action == {argument: 3, setting: 0}
+        assert backend_of(cluster[0].greylist).degraded.by_action == {argument: 3, setting: 0}
 
 
 def test_listings_say_that_they_may_be_stale():

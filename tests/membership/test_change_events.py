@@ -19,7 +19,6 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.internal import limits
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -34,6 +33,7 @@ from raftcluster.node import auditor
 from raftcluster.node.auditor import REFUSED_HOSTS, Auditor
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import certificate_hash, public_key
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually
 from tests.support.hierarchy import Hierarchy
 from tests.support.histories import shorten_histories
@@ -264,7 +264,7 @@ def test_manual_greylist_changes_are_logged_with_author_origin_time_and_reason(
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.stop()
-    greylist = Greylist(cluster.host)
+    greylist = make_greylist(cluster.host)
     by: dict[str, Any] = {"author": "admin", "reason": "a good one"}
     greylist.configure({"delay": 240}, **by)
     greylist.lists.add("allow", "client", "192.0.2.0/24", **by)

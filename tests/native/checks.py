@@ -20,13 +20,14 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.mail.greylist.activity import Activity
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.dns.facts import DnsFacts, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
 from raftcluster.storage.runs import RunBounds
 from raftcluster.storage.tables import LmdbTableStore
 from tests.native.settings import draw_changes
+from tests.support.builders import make_greylist
 from tests.support.helpers import memory
+from tests.support.parts import backend_of
 from tests.support.program import FEATURE_OF, GREYLIST_FEATURES, all_machines
 
 USUAL = {
@@ -173,7 +174,7 @@ def act(log, greylist, mails, chance):
         log.waiting.append(("greylist", None, ["forget", {"sender": mails[-1]["sender"]}, "", "", ""], lambda *_: None))
     elif lot < 0.08 and log.waiting and type(last := log.waiting[-1][2]) is bytes:
         log.waiting.append(("greylist", None, damaged(last, chance), lambda *_: None))
-    elif lot < 0.1 and greylist._dns is None:  # Nobody would apply the repetition that it waits for.
+    elif lot < 0.1 and backend_of(greylist).dns is None:  # Nobody would apply the repetition that it waits for.
         log.applies_at_once = True
         try:
             print("verdict", ascii(greylist.check(**mail)))
@@ -200,7 +201,7 @@ def run_scenario(seed, entries, store):
     time.monotonic = lambda: log.now / 1000
     activity, gate = Activity(time.monotonic), FeatureGate(log.applier.tables("cluster"), GREYLIST_FEATURES)
     greylists = [
-        Greylist(
+        make_greylist(
             Host(log, name),
             on_decided=lambda mail, verdict, _: activity.add(mail, verdict),
             gate=gate,
@@ -208,7 +209,7 @@ def run_scenario(seed, entries, store):
         )
         for name, servers in (("one", None), ("two", Nameservers.of("127.0.0.1") if seed % 2 else None))
     ]
-    if dns := greylists[1]._dns:
+    if dns := backend_of(greylists[1]).dns:
         dns.lookups.ask = lambda question, deadline, on_facts, *_: on_facts(DnsFacts(chance.choice(SPF_RESULTS)))
     for entry in range(entries):
         if entry == entries // 10:
@@ -218,7 +219,7 @@ def run_scenario(seed, entries, store):
                 act(log, chance.choice(greylists), mails, chance)
             except RaftclusterError as error:
                 print("raised", ascii(error))
-        changed = greylists[0]._settings.fresh().changes
+        changed = backend_of(greylists[0]).settings.fresh().changes
         if entry % 4 == 0 and (restored := {name: None for name in SHORT_LIVED if name in changed}):
             log.is_closed = False
             print(greylists[0].configure(restored))

@@ -30,6 +30,7 @@ from raftcluster.errors import (
 from raftcluster.mail.policy.server import PolicyServer
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -240,7 +241,7 @@ def test_failed_node_returns_the_configured_fallback_answer(node: Node, failure:
 
     node.greylist.configure({"on_unavailable": "defer"})
     assert node.greylist.check(**MAIL).reason == "new"
-    server = PolicyServer(node.greylist, "inet:127.0.0.1:0")
+    server = PolicyServer(backend_of(node.greylist), "inet:127.0.0.1:0")
     server.start()
     try:
         node._runtime.post(fail)

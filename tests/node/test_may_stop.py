@@ -2,9 +2,9 @@
 
 import pytest
 
-from raftcluster.internal.private import internals
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -26,7 +26,7 @@ def test_one_of_two_voters_may_stop_only_if_it_gives_up_its_vote() -> None:
     with Cluster(2, mail=False) as cluster:
         assert answers(cluster, 0, 1) == {False}
         for node in cluster:
-            internals(node).own_vote.is_given_up_at_stop = True
+            backend_of(node).own_vote.is_given_up_at_stop = True
         eventually(lambda: answers(cluster, 0, 1) == {True})
         assert cluster[1].give_up_vote()
         eventually(lambda: answers(cluster, 0) == {False})

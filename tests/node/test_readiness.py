@@ -17,6 +17,7 @@ from raftcluster.server.web.metrics import scrape
 from raftcluster.server.web.readiness import unready_reason
 from tests.support.clusters import Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -31,7 +32,7 @@ def titles(node: Node) -> set[str]:
 
 def assert_unfit(node: Node) -> None:
     status = node.status()
-    metrics = scrape(node, status).decode()
+    metrics = scrape(backend_of(node), status).decode()
     assert NodeHealth.from_status(status).level != "ok"
     assert unready_reason(status)
     assert re.search(r"raftcluster_health\{.*\} [12]\.0", metrics)

@@ -19,6 +19,7 @@ from raftcluster.internal import limits
 from raftcluster.mail.greylist.lists import api as lists_api
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.steady_leader import steady_leader
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -132,7 +133,7 @@ def test_uploads_and_imports_do_not_wait_for_a_distant_observer(
 
 def test_peer_latency_is_readable_while_the_node_is_stalled(cluster: Cluster) -> None:
     observer = cluster[3]
-    peers = observer.config._peers
+    peers = backend_of(observer.config).peers
     with frozen(observer):
         assert peers.distance() >= 0
 

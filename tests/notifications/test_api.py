@@ -17,8 +17,10 @@ from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.notifications import machine as notifications_machine
 from raftcluster.notifications.api import Notifications
 from raftcluster.notifications.machine import NotificationsMachine, read_cursor
+from tests.support.builders import make_notifications
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 
 
 @pytest.fixture
@@ -28,9 +30,9 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def api(host: LocalHost) -> Iterator[Notifications]:
-    api = Notifications(host)
+    api = make_notifications(host)
     yield api
-    api._close()
+    backend_of(api).close()
 
 
 def test_published_notification_is_listed_until_acknowledged_or_expired(api: Notifications, host: LocalHost) -> None:
@@ -82,7 +84,7 @@ def test_a_subscription_pauses_without_a_quorum(api: Notifications, host: LocalH
     eventually(lambda: host.query("notifications", lambda t, _: read_cursor(t, "pager")) == 3, what="all is handled")
     api.publish("info", "3")
     eventually(lambda: got == ["1", "2", "3"], what="it is woken")
-    api._close()
+    backend_of(api).close()
     thread.join(60)
     assert not thread.is_alive()
 
@@ -105,7 +107,7 @@ def test_lagging_consumer_can_seek_past_dropped_notifications(
 @pytest.mark.slow
 @given(count=st.integers(1, 40), batch=st.integers(1, 7), crashes=st.lists(st.integers(1, 12), max_size=4))
 def test_at_most_one_batch_is_redelivered_after_a_consumer_crash(count: int, batch: int, crashes: list[int]) -> None:
-    api = Notifications(LocalHost([NotificationsMachine()]))
+    api = make_notifications(LocalHost([NotificationsMachine()]))
     for number in range(count):
         api.publish("info", str(number))
     delivered: list[int] = []
@@ -190,7 +192,7 @@ def test_async_subscriber_receives_published_notifications_in_order(api: Notific
 @pytest.mark.slow
 @given(count=st.integers(1, 25), batch=st.integers(1, 5), cancelled=st.lists(st.integers(0, 24), max_size=6))
 def test_cancelled_read_neither_loses_nor_repeats_notifications(count: int, batch: int, cancelled: list[int]) -> None:
-    api = Notifications(LocalHost([NotificationsMachine()]))
+    api = make_notifications(LocalHost([NotificationsMachine()]))
     for number in range(count):
         api.publish("info", str(number))
 
@@ -258,6 +260,6 @@ def test_subscription_on_a_lagging_node_waits_for_a_quorum(api: Notifications, h
     host.entry("notifications", [["publish", "info", str(n), "", None, 60_000, "mx1"] for n in range(4)])
     host.failure = None
     eventually(lambda: got == ["2", "3"], what="what comes after the position")
-    api._close()
+    backend_of(api).close()
     thread.join(60)
     assert not thread.is_alive()

@@ -2,6 +2,7 @@
 
 from raftcluster.notifications import api
 from raftcluster.notifications.machine import NotificationsMachine, read_page
+from tests.support.builders import make_notifications
 from tests.support.local_host import LocalHost
 
 
@@ -14,7 +15,7 @@ def test_list_reads_notifications_in_small_pages(monkeypatch):
         return page
 
     monkeypatch.setattr(api, "read_page", counting)
-    notifications = api.Notifications(LocalHost([NotificationsMachine()]))
+    notifications = make_notifications(LocalHost([NotificationsMachine()]))
     positions = [notifications.publish("info", "text") for _ in range(250)]
     assert [each.position for each in notifications.list()] == positions
     assert max(sizes) <= 100

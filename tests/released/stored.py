@@ -95,7 +95,7 @@ def read(node: Node) -> dict[str, Any]:
     found = {
         "node": [node.name, node.id, node.cluster_id],
         "config": {key: config.get(key) for key in config.keys("") if key != "large"},
-        "config, of this host": config.local._values("local/"),
+        "config, of this host": {key: config.local.get(key) for key in config.local.keys("local/")},
         "config, large": hashlib.sha256(str(config.get("large")).encode()).hexdigest(),
         "config, history": rows(config.history("site/motd"), entry),
         "config, log": rows(config.log(limit=100), entry.replace("value ", "")),
@@ -220,7 +220,8 @@ def _use_features(node: Node, folder: Path) -> None:
 def _log_spf_result(node: Node) -> None:
     """Log a deferral with an SPF result. A check finds none by itself, because the recorders run without DNS."""
     verdict = node.greylist.check(**MAIL["deferred"])
-    node.maillog._decided(Mail(**MAIL["deferred"]), verdict, "api", "softfail")
+    decided = getattr(node.maillog, "_decided", None) or node.maillog._backend.decided  # 2.0 has no backend.
+    decided(Mail(**MAIL["deferred"]), verdict, "api", "softfail")
 
 
 def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:

@@ -12,10 +12,10 @@ import raftcluster
 from raftcluster import Client, Envelope, MissingPrivilege, Refusal, Rejected, Service, Standalone, Worker
 from raftcluster.assembly import restarts
 from raftcluster.assembly.remote_cluster import CALLS
-from raftcluster.internal.private import internals
 from raftcluster.lifecycle import bootstrap
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -176,7 +176,7 @@ def test_port_is_open_only_while_another_host_needs_it(tmp_path, monkeypatch):
     service = Service(tmp_path / "n", standalone=standalone)
 
     def listening_at():
-        return internals(service.node).mesh.address[0]
+        return backend_of(service.node).mesh.address[0]
 
     with Client(tmp_path / "n") as client:
         with service:

@@ -32,6 +32,7 @@ from raftcluster.testing import Cluster
 from raftcluster.transport import sockets
 from tests.server.expected_rights import OTHER_USER, RIGHTS
 from tests.support.checkout import ROOT
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -290,9 +291,9 @@ def test_config_log_is_filtered_by_permission_before_it_is_truncated(cluster, cl
 def test_worker_cannot_read_protected_values_through_a_schema(cluster, clients):
     config = cluster[0].config
     config.set(f"{LINKS}typed/abc", 1)
-    config._register_schema(f"{LINKS}typed", {"type": "object", "properties": {"abc": {}}}, 1, 5)
+    backend_of(config).register_schema(f"{LINKS}typed", {"type": "object", "properties": {"abc": {}}}, 1, 5)
     arguments = {"prefix": f"{LINKS}typed", "node": None, "consistency": "local"}
-    assert config._read_values(**arguments) == {"abc": 1}
+    assert backend_of(config).read_values(**arguments) == {"abc": 1}
     assert clients["workers"].call("config.values", **arguments) == {}
 
 

@@ -13,7 +13,7 @@ import pytest
 from raftcluster import Client, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.calls import protocol
 from raftcluster.calls.conversation import Conversation
-from raftcluster.config import api as config_api
+from raftcluster.config import backend as config_backend
 from raftcluster.internal import limits
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
@@ -90,13 +90,13 @@ def test_worker_callback_receives_a_config_larger_than_one_frame(node, worker, m
 @pytest.fixture
 def slow_disk(monkeypatch):
     """Make listing `KEYS` take at least 3.8 s."""
-    read_keys = config_api.read_keys
+    read_keys = config_backend.read_keys
 
     def from_a_slow_disk(*arguments):
         time.sleep(0.2)  # noqa: TID251 - The delay is the fault under test.
         return read_keys(*arguments)
 
-    monkeypatch.setattr(config_api, "read_keys", from_a_slow_disk)
+    monkeypatch.setattr(config_backend, "read_keys", from_a_slow_disk)
 
 
 def test_large_list_response_does_not_time_out_while_streaming(worker, monkeypatch):

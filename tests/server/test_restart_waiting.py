@@ -15,7 +15,6 @@ from raftcluster import Client, Envelope, Mail, Service, ServiceProcess, Standal
 from raftcluster.assembly import operations
 from raftcluster.assembly.host_directory import HostDirectory
 from raftcluster.internal import limits
-from raftcluster.internal.private import internals
 from raftcluster.internal.system import hash_seed
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.testing import Cluster
@@ -123,10 +122,10 @@ def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_nod
             assert cluster.client(0).cluster.state() == "leaving"
             # Both are sent again with the request id under which they were refused.
             changed = pool.submit(worker.config.set, "a/b", 1)
-            eventually(lambda: internals(worker).connection().postponed_until)
-            before = internals(worker).connection().postponed_until
+            eventually(lambda: worker._client.connection().postponed_until)
+            before = worker._client.connection().postponed_until
             checked = pool.submit(worker.greylist.check, **MAIL, instance="1.a", deadline=600)
-            eventually(lambda: internals(worker).connection().postponed_until > before)
+            eventually(lambda: worker._client.connection().postponed_until > before)
         finally:
             may_go_on.set()
         changed.result()

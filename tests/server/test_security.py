@@ -22,6 +22,7 @@ from raftcluster.transport.connect import dial_any_cluster, dial_untrusted
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 from tests.support.web_client import WebClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -119,8 +120,8 @@ def test_status_page_token_is_valid_only_on_the_issuing_node(tmp_path: Path) -> 
         cluster.stop(0)
         with Service(cluster.path(0), policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=60) as issuer:
             token = WebClient(cluster.path(0)).control.web_token()["token"]
-            assert tokens.scope_of(token, tokens.secret(issuer.node), time.time()) == "page"
-            assert tokens.scope_of(token, tokens.secret(cluster.nodes[1]), time.time()) is None
+            assert tokens.scope_of(token, tokens.secret(backend_of(issuer.node)), time.time()) == "page"
+            assert tokens.scope_of(token, tokens.secret(backend_of(cluster.nodes[1])), time.time()) is None
 
 
 @pytest.mark.parametrize("options", [["--without-mail"], []], ids=["without mail", "with mail"])
@@ -136,5 +137,10 @@ def test_backup_contains_only_the_documented_data(
     for included in (b"waiting@example.net", b"former value", b"current value", b"held@example.net", b"held subject"):
         assert included in content
     assert (b"held body" in content) == (not options)
-    for excluded in (b"logged@example.net", b"PRIVATE KEY", tokens.secret(service.node), link[-20:].encode()):
+    for excluded in (
+        b"logged@example.net",
+        b"PRIVATE KEY",
+        tokens.secret(backend_of(service.node)),
+        link[-20:].encode(),
+    ):
         assert excluded not in content

@@ -19,6 +19,7 @@ from raftcluster.mail.maillog import worker as maillog
 from raftcluster.testing import Cluster
 from tests.server.paused_server import paused
 from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.parts import backend_of
 from tests.support.program import CALLS
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -77,7 +78,7 @@ def test_calls_to_an_unresponsive_node_time_out_by_default(server, worker, monke
             lambda: worker.config.rollback(0),
             lambda: asyncio.run(worker.config.arollback(0)),
             lambda: worker.greylist.correspondents.add([("ben@example.org", "anna@example.net")]),
-            lambda: worker.greylist.records._internals.acts(),
+            lambda: backend_of(worker.greylist.records).acts(),
         ):
             with assert_returns_promptly(), pytest.raises((Unavailable, OutcomeUnknown)):
                 call()

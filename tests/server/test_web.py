@@ -31,6 +31,7 @@ from raftcluster.server.web.routes import TOKEN_HEADER
 from tests.support.checkout import ROOT
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 from tests.support.web_client import WebClient
 
@@ -106,7 +107,7 @@ def test_token_scope_and_expiry_are_enforced(service: Service, web: WebClient) -
     token = web.control.web_token(metrics=True)["token"]
     assert [web.get(path, token)[0] for path in PRIVATE] == [200, 403, 403, 403]
     assert web.get("/overview", token.replace("metrics", "page"))[0] == 401
-    issued, secret = web.control.web_token(lifetime=60), tokens.secret(service.node)
+    issued, secret = web.control.web_token(lifetime=60), tokens.secret(backend_of(service.node))
     assert [tokens.scope_of(issued["token"], secret, issued["expires"] + n) for n in (-1, 0)] == ["page", None]
     for lifetime in (0, float("nan"), float("inf"), "1h"):
         with pytest.raises(Rejected, match="lifetime"):

@@ -23,9 +23,11 @@ from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS
 from raftcluster.server import client_connection
+from tests.support.builders import log_verdicts_to
 from tests.support.held_node import HeldNode
 from tests.support.helpers import SEED, eventually
 from tests.support.local_node import LocalNode
+from tests.support.parts import backend_of
 from tests.support.raw_client import RawClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -68,7 +70,7 @@ def serve(stack, tmp_path):
 @pytest.fixture
 def node(stack):
     node = HeldNode()
-    stack.callback(node.greylist._close)
+    stack.callback(backend_of(node.greylist).close)
     return node
 
 
@@ -141,7 +143,7 @@ def test_worker_and_node_give_and_log_the_same_verdicts_for_random_lists(serve, 
     logs = [], []
     for node, log in zip(nodes, logs, strict=True):
         node.greylist.configure({"text": text, "auto_allow": 0})
-        node.greylist.decided = lambda *entry, log=log: log.append(entry)
+        log_verdicts_to(node.greylist, lambda *entry, log=log: log.append(entry))
     worker = stack.enter_context(Worker(serve(served).path))
     reasons = set()
     for count in (1, 2, 300, LIST_ITEMS, LIST_ITEMS + 1, 7, LIST_IN_FLIGHT + 1):
@@ -192,7 +194,7 @@ def test_invalid_mail_rejects_the_whole_list_as_at_the_node(node, server, worker
 
 def test_helo_may_be_bytes_or_none_but_nothing_else(node, worker, check_many):
     helos = []
-    node.greylist.decided = lambda mail, *_: helos.append(mail.helo)
+    log_verdicts_to(node.greylist, lambda mail, *_: helos.append(mail.helo))
     check_many(worker, [EXEMPT._replace(helo=each) for each in (b"mx\xff", None, "mx")])
     assert helos == ["mx\\xff", "", "mx"]
     with pytest.raises(Rejected, match=r"^mails\[1\]: helo"):
@@ -251,7 +253,7 @@ def test_list_gets_degraded_verdicts_while_a_callback_blocks_the_connection(work
 
 def test_ctrl_c_reaches_the_caller_of_a_long_list_when_no_thread_can_start(worker, monkeypatch):
     interrupts = [KeyboardInterrupt]
-    decide_alone = worker.greylist._decide_alone
+    decide_alone = worker.greylist._checker._decide_alone
 
     def refuse(_):
         raise RuntimeError("can't start new thread")
@@ -261,7 +263,7 @@ def test_ctrl_c_reaches_the_caller_of_a_long_list_when_no_thread_can_start(worke
             raise interrupts.pop()
         return decide_alone(*arguments)
 
-    monkeypatch.setattr(worker.greylist, "_decide_alone", interrupt_once)
+    monkeypatch.setattr(worker.greylist._checker, "_decide_alone", interrupt_once)
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", refuse)
         with pytest.raises(KeyboardInterrupt):
@@ -270,8 +272,8 @@ def test_ctrl_c_reaches_the_caller_of_a_long_list_when_no_thread_can_start(worke
 
 def test_worker_decides_and_the_node_logs_nothing_while_the_settings_are_unknown(node, worker, check_many, monkeypatch):
     monkeypatch.setattr(GreylistExtension, "knows_settings", lambda _: False)
-    monkeypatch.setattr(node.greylist._watch, "_overdue", lambda _: WITHOUT_SETTINGS)
-    monkeypatch.setattr("raftcluster.mail.greylist.api.node_seconds", lambda _: 0.0)
+    monkeypatch.setattr(backend_of(node.greylist).watch, "_overdue", lambda _: WITHOUT_SETTINGS)
+    monkeypatch.setattr("raftcluster.mail.greylist.backend.node_seconds", lambda _: 0.0)
     undecided, exempt = check_many(worker, [MAIL, EXEMPT])
     assert (undecided.reason, undecided.text, exempt.reason) == (Unavailable.code, "example.org", "spf")
     assert node.logged == [exempt]

@@ -12,30 +12,31 @@ import raftcluster
 from raftcluster import Node
 from raftcluster.errors import StorageFull, Unavailable
 from raftcluster.storage import environment
-from raftcluster.storage.local import LocalStore
+from tests.support.builders import make_local_store
 from tests.support.helpers import free_ports
+from tests.support.parts import backend_of
 
 
 def test_rows_are_durable_and_ordered(tmp_path: Path) -> None:
-    store = LocalStore(tmp_path / "local")
+    store = make_local_store(tmp_path / "local")
     for key in (b"b", b"a/2", b"a/1"):
         store.put(key, key)
     assert store.get(b"a/1") == b"a/1"
     assert store.get(b"c") is None
     assert store.keys(b"a/") == [b"a/1", b"a/2"]
-    store._close()
-    store._close()
+    backend_of(store).close()
+    backend_of(store).close()
     with pytest.raises(Unavailable, match="closed"):
         store.get(b"a/1")
-    again = LocalStore(tmp_path / "local")
+    again = make_local_store(tmp_path / "local")
     assert again.delete(b"a/1")
     assert not again.delete(b"a/1")
     assert again.keys(b"") == [b"a/2", b"b"]
-    again._close()
+    backend_of(again).close()
 
 
 def test_many_rows_are_written_and_removed_in_one_transaction(tmp_path: Path) -> None:
-    store = LocalStore(tmp_path / "local")
+    store = make_local_store(tmp_path / "local")
     begun = [store.begun]
     store.write({b"a": b"1", b"b": b"2", b"c": b"3"})
     assert [*begun, store.begun] == [False, True]
@@ -44,18 +45,18 @@ def test_many_rows_are_written_and_removed_in_one_transaction(tmp_path: Path) ->
         store.write(wrong)
     assert store.keys(b"") == [b"a", b"b", b"c"], "all or none"
     store.write({b"a": None, b"b": b"4", b"never": None})
-    store._close()
-    again = LocalStore(tmp_path / "local")
+    backend_of(store).close()
+    again = make_local_store(tmp_path / "local")
     assert again.begun
     assert again.keys(b"") == [b"b", b"c"]
     assert again.get(b"b") == b"4"
-    again._close()
+    backend_of(again).close()
 
 
 def test_unused_store_creates_no_files(tmp_path: Path) -> None:
-    store = LocalStore(tmp_path / "local")
+    store = make_local_store(tmp_path / "local")
     assert not store.begun
-    store._close()
+    backend_of(store).close()
     assert not (tmp_path / "local").exists()
 
 
@@ -86,7 +87,7 @@ def contents(path: Path) -> bytes:
 
 def test_error_mentions_ulimit_when_address_space_runs_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(environment, "_address_space", lambda: 4 << 20)
-    store = LocalStore(tmp_path / "local")
+    store = make_local_store(tmp_path / "local")
     with pytest.raises(StorageFull, match="ulimit -v"):
         store.put(b"a", bytes(2 << 20))
-    store._close()
+    backend_of(store).close()

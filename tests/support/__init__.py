@@ -2,7 +2,8 @@
 
 A test takes the cheapest of these that can show its point:
 
-* `local_host.LocalHost` and `MachineHost` apply commands to tables in memory, without Raft.
+* `local_host.LocalHost` and `MachineHost` apply commands to tables in memory, without Raft. `builders` puts a
+  feature's API on top of them.
 * `cluster_nodes.MembershipCluster` has real certificates and links, and a stand-in for Raft.
 * `raftcluster.testing.Cluster` has real nodes in the test's process. Its variant `clusters.Cluster` has a real site's
   timing, and lets a test break them.

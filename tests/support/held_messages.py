@@ -7,10 +7,10 @@ import io
 from collections.abc import Sequence
 from typing import Any, BinaryIO
 
-from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import QuarantineMachine
 from raftcluster.mail.quarantine.search.search import SearchPage
+from tests.support.builders import make_quarantine
 from tests.support.local_host import LocalHost
 
 
@@ -21,7 +21,7 @@ class MemoryQuarantine:
         self.host = LocalHost([QuarantineMachine()])
         self.files: dict[str, bytes] = {}
         self.opened = 0
-        self.quarantine = Quarantine(self.host)
+        self.quarantine = make_quarantine(self.host)
         self.quarantine.attach(b"k" * 32, self.open)
 
     def open(self, reference: str) -> BinaryIO:

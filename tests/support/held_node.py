@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import threading
 
+from tests.support.builders import log_verdicts_to
 from tests.support.local_node import LocalNode
+from tests.support.parts import backend_of
 
 
 class HeldNode(LocalNode):
@@ -14,9 +16,9 @@ class HeldNode(LocalNode):
         super().__init__()
         self.greylist.configure({"on_unavailable": "defer", "text": "%r"})
         self.greylist.preload()
-        self.greylist._watch.start()
+        backend_of(self.greylist).watch.start()
         self.logged = []
-        self.greylist.decided = lambda mail, verdict, source: self.logged.append(verdict)
+        log_verdicts_to(self.greylist, lambda mail, verdict, source: self.logged.append(verdict))
         self.commands = []
         self._is_held = True
         self._lock = threading.Lock()

@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import threading
-from types import SimpleNamespace
+from dataclasses import fields
 from typing import Any
 
 from raftcluster.codec import Value
-from raftcluster.config.api import Config
 from raftcluster.errors import Rejected
 from raftcluster.events.audit import Audited
-from raftcluster.leases.api import Leases
-from raftcluster.lifecycle.backup.schedule import ScheduledBackups
+from raftcluster.lifecycle.backup.schedule import BackupScheduler, ScheduledBackups
 from raftcluster.mail.extensions import MailExtensions
 from raftcluster.mail.files.api import SharedFiles
-from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.teardown.tombstone import Tombstone
 from raftcluster.node.api import read_audit
+from raftcluster.node.backend import NodeBackend
 from raftcluster.node.extensions import Extensions
-from raftcluster.notifications.api import Notifications
 from raftcluster.objects.api import Objects
+from tests.support.builders import make_config, make_greylist, make_leases, make_notifications, make_quarantine
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 from tests.support.program import AUDIT_TRAILS, all_machines
 
 
@@ -55,38 +53,46 @@ class LocalNode:
         self.cluster_id = "local"
         self.propose, self.submit, self.query = self.host.propose, self.host.submit, self.host.query
         self.aquery = self.host.aquery
-        self.config = Config(self.host, MemoryRows())
-        self.files = SharedFiles(self.config, None, lambda: {"members": []})
-        self.greylist = Greylist(self.host)
-        self.lease = Leases(self.host)
-        self.notifications = Notifications(self.host)
+        self.config = make_config(self.host, MemoryRows())
+        self.files = SharedFiles(self.host, self.config, None, lambda: {"members": []})
+        self.greylist = make_greylist(self.host)
+        self.lease = make_leases(self.host)
+        self.notifications = make_notifications(self.host)
         self._objects = Objects(self.host, self.host, (), dict, lambda _: ({}, 0), lambda: True)
-        self.quarantine = Quarantine(self.host)
+        self.quarantine = make_quarantine(self.host)
         self.members = Members(self.host)
         self.tokens = Tokens(self.host)
         self.certs = Certs(self.host)
         self.teardown = LocalTeardown(self.id)
-        self.backups = ScheduledBackups(self.config.local, "test", lambda with_mail: iter(()), ())
+        self.backups = ScheduledBackups(
+            BackupScheduler(backend_of(self.config.local), "test", lambda with_mail: iter(()), ())
+        )
         self.has_mail = True
         self._mail = MailExtensions()  # They are not opened: they only lend their calls to the APIs above.
         self._mail.files.files = self.files
         self._mail.greylist.greylist = self.greylist
+        self._mail.greylist.backend = backend_of(self.greylist)
         self._mail.quarantine.quarantine = self.quarantine
+        self._mail.quarantine.backend = backend_of(self.quarantine)
         no_links: Any = None  # Peers are not queried about the messages of an embedding program.
         self._mail.quarantine.census = Census(self.host, no_links, dict, None)
         self._extensions = Extensions([self._mail.files, self._mail.greylist, self._mail.quarantine], self)
         self._extensions._is_running = True
-        self._internals = SimpleNamespace(
-            destruction=self.teardown,
-            extensions=self._extensions,
-            objects=self._objects,
-            has_app=False,
-            bury=self._bury,
-        )
+        parts = dict.fromkeys(each.name for each in fields(NodeBackend)) | {
+            "api": self,
+            "config_backend": backend_of(self.config),
+            "destruction": self.teardown,
+            "extensions": self._extensions,
+            "lease_lines": backend_of(self.lease).lines,
+            "objects": self._objects,
+            "has_app": False,
+            "bury": self._bury,
+        }
+        self._backend = NodeBackend(**parts)
         self.held = threading.Event()
         self.broken = False
 
-    def _bury(self, tombstone: bytes) -> str:
+    def _bury(self, tombstone: bytes, source: str) -> str:
         return Tombstone.unpack(tombstone).content().event_id
 
     def destroy(

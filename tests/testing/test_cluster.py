@@ -16,6 +16,7 @@ from raftcluster.objects import Replicated, Table, command, read
 from raftcluster.server.web.metrics import scrape
 from raftcluster.testing import Cluster, ReplicasDiffer
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +73,7 @@ def test_observers_can_write_but_do_not_count_toward_the_quorum() -> None:
         assert observers_line(status) == "0 of 2 linked"
         assert [row["name"] for row in listed_members(status)] == ["mx0"]
         assert NodeHealth.from_status(status).performance["observers"] == 2
-        metrics = scrape(cluster[0], status).decode()
+        metrics = scrape(backend_of(cluster[0]), status).decode()
         assert 'raftcluster_member_is_observer{cluster="test",member="mx2",node="mx0"} 1' in metrics
         assert 'raftcluster_ready{cluster="test",node="mx0"} 1' in metrics
 

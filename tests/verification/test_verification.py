@@ -10,14 +10,12 @@ from typing import Any
 import pytest
 
 from raftcluster.config import limits as config_limits
-from raftcluster.config.api import Config
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.consensus.chosen_results import inspect_row
 from raftcluster.consensus.operations import Operation
 from raftcluster.errors import FrameError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.machine import Inspectable
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.membership.state.machine import ClusterMachine
@@ -26,8 +24,10 @@ from raftcluster.verification.report import compare_rows, compare_tables, differ
 from raftcluster.verification.table_checker import MARK_BYTES, TableChecker
 from raftcluster.verification.verifier import Verifier
 from tests.simulation.scripted_cluster import GuardedCluster
+from tests.support.builders import make_config, make_greylist
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 NODES = ("n1", "n2", "n3")
 MARK = bytes(range(MARK_BYTES))
@@ -235,7 +235,7 @@ def test_canceling_one_verification_does_not_affect_another() -> None:
 def populated_host() -> Iterator[LocalHost]:
     """A host with rows in every table of its machines."""
     host = LocalHost([ConfigMachine(), GreylistMachine(), ListsMachine()])
-    greylist = Greylist(host)
+    greylist = make_greylist(host)
     greylist.configure({"delay": 240, "text": "Wait %s s", "auto_allow": 1}, reason="slow")
     for number in range(200):
         sender = "" if number % 5 == 0 else f"s{number % 50}@example.net"
@@ -243,13 +243,13 @@ def populated_host() -> Iterator[LocalHost]:
         host.now += 60_000
     greylist.lists.add("opt-out", "recipient", "postmaster@example.org", comment="by law", lifetime=86_400)
     for version in (32 * "a", 32 * "b"):
-        greylist.lists._internals.put_part(version, 0, ["allow", "client-name", ["example.com"], [""]])
-    greylist.lists._internals.put_file(
+        backend_of(greylist.lists).put_part(version, 0, ["allow", "client-name", ["example.com"], [""]])
+    backend_of(greylist.lists).put_file(
         "partners", "", 32 * "a", [["added", [["allow", "client-name", "example.com", ""]], 1]]
     )
     greylist.records.forget(sender_domain="nobody.example")
     host.id = "another-node"
-    other = Greylist(host)
+    other = make_greylist(host)
     for number in range(50):
         other.check(client=f"192.0.2.{number % 7}", sender=f"s{number}@example.net", recipient="r@example.org")
     for number in range(30):
@@ -257,7 +257,7 @@ def populated_host() -> Iterator[LocalHost]:
     host.propose("config", ["delete", "a/1", "me", "", "mx1", None])
     host.propose("config", ["schema", "b", 1, {"properties": {"size": {"type": "integer"}}}])
     host.propose("config", ["report", "n1", "mx1", 3, "no such file"])
-    config = Config(host, MemoryRows())
+    config = make_config(host, MemoryRows())
     config.set("a/large", "x" * 100_000)
     host.propose("config", ["part", bytes(32), 200_000, 0, bytes(config_limits.CONFIG_PART_BYTES)])  # and is given up
     yield host

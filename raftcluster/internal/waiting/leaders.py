@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
@@ -24,18 +24,12 @@ FAILURE_SECONDS: Final = 1.0
 """Seconds between polls of the leader's name. Polling is needed because a node sends no signal when it fails."""
 
 
-class LeadersInternals(NamedTuple):
-    """The private members of `Leaders` that its node uses."""
-
-    followers: Followers
-
-
 class Leaders:
     """A node's streams of leader changes, and their callbacks. Thread-safe."""
 
-    def __init__(self, leader: Callable[[], str | None]) -> None:
-        """Create the streams. `leader` returns the name of the current leader, or None."""
-        self._followers = Followers()
+    def __init__(self, leader: Callable[[], str | None], followers: Followers) -> None:
+        """Create the streams. `leader` returns the leader's name or None, and the node signals the `followers`."""
+        self._followers = followers
         self._leader = leader
         # A single thread that queries the node on behalf of all `awatch` streams.
         self._relay: LeaderThread | None = None
@@ -66,10 +60,6 @@ class Leaders:
     def _on_leader(self, leader: str | None) -> None:
         self._relayed = {"leader": leader}
         self._relay_followers.signal()
-
-    @property
-    def _internals(self) -> LeadersInternals:
-        return LeadersInternals(self._followers)
 
 
 class _Cursor:

@@ -14,13 +14,13 @@ import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
-from raftcluster.config.local_keys import LocalConfig
+from raftcluster.config.local_keys import LocalValues
+from raftcluster.config.rules import pack_value
 from raftcluster.errors import BackupIncomplete, RaftclusterError, StorageRefusal, Unavailable
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import invalid, to_seconds
@@ -28,7 +28,6 @@ from raftcluster.internal.concurrency.background import BackgroundTask
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.plain_arguments import plain_arguments
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.lifecycle.backup.file import save, summarize
@@ -82,25 +81,12 @@ def _checked(value: Value) -> _Schedule:
     return _Schedule(folder, every, keep, with_mail)
 
 
-@dataclass(frozen=True, slots=True)
-class ScheduledBackupsInternals:
-    """The private members of `ScheduledBackups` that its node uses."""
-
-    alarms: Callable[[], dict[str, str]]
-    start: Callable[[], None]
-    close: Callable[[], None]
-
-
-@plain_arguments()
-class ScheduledBackups:
-    """The backups that this node writes automatically. Available as `node.backups`.
-
-    The methods may be called from any thread. Once there is a schedule, the backups are written on a dedicated thread.
-    """
+class BackupScheduler:
+    """Follows the stored schedule on a thread, which starts once there is one. Thread-safe."""
 
     def __init__(
         self,
-        local: LocalConfig,
+        local: LocalValues,
         origin: str,
         content: Callable[[bool], Iterator[bytes]],
         kinds: Sequence[RecordedFiles],
@@ -128,54 +114,19 @@ class ScheduledBackups:
         # The alarm text while the newest backup lacks files.
         self._incomplete = ""
         self._has_waited = False
-        internals(local).guard(KEY, lambda values: [_checked(each) for each in values.values()], self._on_changed)
+        local.guard(KEY, lambda values: [_checked(each) for each in values.values()], self._on_changed)
 
-    def schedule(
-        self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = True
-    ) -> dict[str, Value]:
-        """Write backups to a folder at regular intervals. The schedule replaces any earlier one, and survives restarts.
-
-        Args:
-            folder: The folder for the files. It is created if it does not exist.
-            every: The interval between backups, in seconds or as a string with a unit. The first backup is written
-                immediately, unless the folder already has a recent enough one.
-            keep: How many of the newest backups to keep.
-            with_mail: Include the held messages, as `Node.backup` does. A backup that lacks some of them raises the
-                `backup` alarm until the next backup, and the newest complete backup is then kept as well.
-
-        Returns:
-            The new `status`.
-
-        Raises:
-            Rejected: An argument is invalid.
-            StorageRefusal: The node cannot write to the folder, or the folder would be deleted when the service stops.
-        """
-        seconds = to_seconds(every, "every") if isinstance(every, str) else every
-        wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep, "with_mail": with_mail})
-        _check_not_private(wanted.folder)
-        try:
-            os.makedirs(wanted.folder, 0o700, exist_ok=True)
-            tempfile.TemporaryFile(dir=wanted.folder).close()
-        except OSError as error:
-            raise StorageRefusal(
-                f"the node cannot write to the folder: {error.strerror}",
-                subject=wanted.folder,
-                remedy=_folder_remedy(Path(wanted.folder), error),
-            ) from error
-        self._local.set(KEY, wanted._asdict())
-        return self.status()
+    def store(self, wanted: _Schedule) -> None:
+        """Replace the schedule."""
+        self._local.put(KEY, pack_value(wanted._asdict()))
 
     def cancel(self) -> None:
-        """Cancel the schedule, if there is one. Existing backup files are kept."""
+        """Remove the schedule, if there is one."""
         if self._stored():
             self._local.delete(KEY)
 
     def status(self) -> dict[str, Value]:
-        """Return the schedule and its state, or an empty dict if there is no schedule.
-
-        `files` lists the backups, oldest first, and `next` is the time of the next backup. `failure` says why backups
-        are currently failing or incomplete, and is "" if they are not.
-        """
+        """Return the result of `ScheduledBackups.status`."""
         if (wanted := self._stored()) is None:
             return {}
         files: dict[Path, float] = {}
@@ -187,15 +138,11 @@ class ScheduledBackups:
         due = max(self._clock(), _due(self._effective(wanted), files))
         return {**wanted._asdict(), "files": [each.name for each in files], "next": due, "failure": failure}
 
-    aschedule = twin(schedule)
-    acancel = twin(cancel)
-    astatus = twin(status)
-
-    def _alarms(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, str]:
         """Return the messages of the active alarms, by code."""
         return {"backup": failure} if (failure := self._failure or self._incomplete) else {}
 
-    def _start(self) -> None:
+    def start(self) -> None:
         """Start following the stored schedule, if there is one."""
         self._is_open = True
         with suppress(RaftclusterError):  # If it cannot be read, the thread reports that.
@@ -209,7 +156,7 @@ class ScheduledBackups:
         self._task.close()
 
     def _stored(self) -> _Schedule | None:
-        value = internals(self._local).values(KEY).get(KEY)
+        value = self._local.values(KEY).get(KEY)
         return None if value is None else _checked(value)
 
     def _effective(self, wanted: _Schedule) -> _Schedule:
@@ -311,9 +258,71 @@ class ScheduledBackups:
                 return datetime.strptime(name, self._name_format + ending).replace(tzinfo=UTC).timestamp()
         return None
 
-    @property
-    def _internals(self) -> ScheduledBackupsInternals:
-        return ScheduledBackupsInternals(self._alarms, self._start, self.close)
+
+@plain_arguments()
+class ScheduledBackups:
+    """The backups that this node writes automatically. Available as `node.backups`.
+
+    The methods may be called from any thread. Once there is a schedule, the backups are written on a dedicated thread.
+    """
+
+    def __init__(self, scheduler: BackupScheduler) -> None:
+        self._backend = scheduler
+
+    def schedule(
+        self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = True
+    ) -> dict[str, Value]:
+        """Write backups to a folder at regular intervals. The schedule replaces any earlier one, and survives restarts.
+
+        Args:
+            folder: The folder for the files. It is created if it does not exist.
+            every: The interval between backups, in seconds or as a string with a unit. The first backup is written
+                immediately, unless the folder already has a recent enough one.
+            keep: How many of the newest backups to keep.
+            with_mail: Include the held messages, as `Node.backup` does. A backup that lacks some of them raises the
+                `backup` alarm until the next backup, and the newest complete backup is then kept as well.
+
+        Returns:
+            The new `status`.
+
+        Raises:
+            Rejected: An argument is invalid.
+            StorageRefusal: The node cannot write to the folder, or the folder would be deleted when the service stops.
+        """
+        seconds = to_seconds(every, "every") if isinstance(every, str) else every
+        wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep, "with_mail": with_mail})
+        _check_not_private(wanted.folder)
+        try:
+            os.makedirs(wanted.folder, 0o700, exist_ok=True)
+            tempfile.TemporaryFile(dir=wanted.folder).close()
+        except OSError as error:
+            raise StorageRefusal(
+                f"the node cannot write to the folder: {error.strerror}",
+                subject=wanted.folder,
+                remedy=_folder_remedy(Path(wanted.folder), error),
+            ) from error
+        self._backend.store(wanted)
+        return self.status()
+
+    def cancel(self) -> None:
+        """Cancel the schedule, if there is one. Existing backup files are kept."""
+        self._backend.cancel()
+
+    def status(self) -> dict[str, Value]:
+        """Return the schedule and its state, or an empty dict if there is no schedule.
+
+        `files` lists the backups, oldest first, and `next` is the time of the next backup. `failure` says why backups
+        are currently failing or incomplete, and is "" if they are not.
+        """
+        return self._backend.status()
+
+    aschedule = twin(schedule)
+    acancel = twin(cancel)
+    astatus = twin(status)
+
+    def close(self) -> None:
+        """Abort any backup in progress, and stop the thread."""
+        self._backend.close()
 
 
 def _folder_remedy(folder: Path, error: OSError) -> str:

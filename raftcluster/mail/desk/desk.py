@@ -23,7 +23,6 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import InProgress, OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal.concurrency.threads import run_on_thread
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.duty_cycle import DutyCycle
 from raftcluster.mail.address_matching import words_of
@@ -32,10 +31,11 @@ from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS
 from raftcluster.mail.desk.mail_search import MailSearch, SearchCursor, UnfinishedSearches
 from raftcluster.mail.desk.recent import RecentMail
 from raftcluster.mail.desk.waiting import WaitingMail
-from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.quarantine.api import QUARANTINE_PAGE, Quarantine
+from raftcluster.mail.greylist.extension import GreylistExtension
+from raftcluster.mail.quarantine.api import QUARANTINE_PAGE
 from raftcluster.mail.quarantine.copies.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
+from raftcluster.mail.quarantine.extension import QuarantineExtension
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.mail.quarantine.release import ATTEMPTED, BANNED, MALWARE
 from raftcluster.mail.quarantine.results import RecipientState
@@ -115,11 +115,17 @@ class Desk:
     """
 
     def __init__(
-        self, greylist: Greylist, quarantine: Quarantine, status: Callable[[], NodeStatus], recent: RecentMail
+        self,
+        greylist: GreylistExtension,
+        quarantine: QuarantineExtension,
+        status: Callable[[], NodeStatus],
+        recent: RecentMail,
     ) -> None:
-        self._greylist = greylist
-        self._waiting_mail = WaitingMail(greylist, recent)
-        self._quarantine = quarantine
+        self._greylist = greylist.greylist
+        self._records = greylist.backend.records
+        self._waiting_mail = WaitingMail(greylist.greylist, greylist.backend, recent)
+        self._quarantine = quarantine.quarantine
+        self._search_held = quarantine.backend.search
         self._status = status
         self._running = 0
         self._releases = threading.BoundedSemaphore(DESK_RELEASES)
@@ -240,7 +246,7 @@ class Desk:
         return part._replace(rows=list(latest.values()))
 
     def _waiting_part(self, search: MailSearch, after: str) -> _Part:
-        page = internals(self._greylist.records).page(after=after, selection=search.words)
+        page = self._records.page(after=after, selection=search.words)
         rows = search.add_records(self._waiting_mail.find([key for key, _ in page["rows"]]).values())
         # The keys are hashes, so a key's first two bytes show how far the scan has progressed.
         return _Part(rows, page["next"], int(page["next"][:4], 16) / 0x10000 if page["next"] else 1.0)
@@ -255,8 +261,7 @@ class Desk:
         return self._to_answer(self._search(partial(self._held_part, terms._replace(by_words=True)), after))
 
     def _held_part(self, terms: Terms, after: str) -> _Part:
-        # Searching by words is not part of the public API.
-        page = self._quarantine._search(terms, after, QUARANTINE_PAGE, "local")  # noqa: SLF001
+        page = self._search_held(terms, after, QUARANTINE_PAGE, "local")
         rows = list[Row]()
         for message in page.messages:
             with suppress(UnknownMessage):

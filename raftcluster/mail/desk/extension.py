@@ -27,7 +27,7 @@ class DeskExtension(Extension):
 
     def open(self, context: NodeContext) -> None:
         self._node = context.node
-        self._recent = RecentMail(context, LogSearch(self._maillog.maillog, self._greylist.greylist))
+        self._recent = RecentMail(context, LogSearch(self._maillog.backend, self._greylist.greylist))
 
     def streams(self) -> Mapping[str, StreamService]:
         return {STREAM: StreamService(self._recent.serve, DESK_REQUESTS)}
@@ -36,7 +36,7 @@ class DeskExtension(Extension):
         return read_page_part("raftcluster.mail.desk", "view.html", "script.js", "style.css")
 
     def routes(self) -> Mapping[str, Route]:
-        desk = Desk(self._greylist.greylist, self._quarantine.quarantine, self._node.status, self._recent)
+        desk = Desk(self._greylist, self._quarantine, self._node.status, self._recent)
         return {
             f"/desk/{name}": Route("application/json", partial(desk.answer, name), scopes=("desk",), method="POST")
             for name in desk.calls

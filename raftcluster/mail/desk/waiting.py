@@ -8,7 +8,6 @@ from itertools import batched
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.private import internals
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
 from raftcluster.mail.desk.evidence import FoundRecord, MailEvidence
 from raftcluster.mail.desk.history import DeferredMail, deferred_mails
@@ -17,6 +16,7 @@ from raftcluster.mail.desk.log_search import logged_triplet
 from raftcluster.mail.desk.recent import RecentMail
 from raftcluster.mail.desk.rows import LET_THROUGH, NO_RETRY, PASSED, deferred_row
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.backend import GreylistBackend
 from raftcluster.mail.greylist.lists.desk_entries import desk_comment, desk_networks
 from raftcluster.mail.greylist.lists.index import LISTED
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
@@ -45,12 +45,13 @@ _MAY_WAIT: Final = "If the administrator has a rule for that server, the mail st
 class WaitingMail:
     """The help desk's view of the greylist: formats deferred mail as result rows, and lets it through on request."""
 
-    def __init__(self, greylist: Greylist, recent: RecentMail) -> None:
+    def __init__(self, greylist: Greylist, backend: GreylistBackend, recent: RecentMail) -> None:
         self._recent = recent
         self._greylist = greylist
-        self._indexer = internals(greylist).indexer
-        self._states = internals(greylist).wait_states
-        self._endings = internals(greylist).wait_endings
+        self._lists = backend.lists
+        self._indexer = backend.indexer
+        self._states = backend.wait_states
+        self._endings = backend.wait_endings
 
     def find(self, keys: list[bytes]) -> dict[bytes, FoundRecord | None]:
         """Look up greylist records by key. A key maps to None unless it has an unexpired record of an actual mail."""
@@ -178,7 +179,6 @@ class WaitingMail:
 
         Returns False if someone else's entry for the sender already exists.
         """
-        lists = self._greylist.lists
         pattern = _sender_pattern(triplet.sender)
         if pattern is None:
             raise Declined(_ODD_SENDER)
@@ -188,7 +188,7 @@ class WaitingMail:
         networks = [network for entry in earlier for network in desk_networks(entry)]
         comment = desk_comment([printable(triplet.network), *networks])
         try:
-            internals(lists).add_seen(
+            self._lists.add_seen(
                 {
                     "effect": ALLOW,
                     "kind": SENDER,

@@ -5,7 +5,6 @@ In `node.config` a file is the key `files/NAME`, and one host's version is an ov
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,9 +22,11 @@ from raftcluster.config.rules import NODES, RevisionMismatch, override, shared_k
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
+from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.absence import look_up
 from raftcluster.internal.plain_arguments import plain_arguments
+from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack, with_text
@@ -33,15 +34,13 @@ from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.usage import Use, check_usable, find_uses
 from raftcluster.mail.files.writer import Writer
 from raftcluster.mail.postconf import Configuration, find, read_configuration
-from raftcluster.status import ClusterOverview, OptionalStatus, OverviewRow
+from raftcluster.status import ClusterOverview, OverviewRow
 
 FILES_BYTES: Final = 16 * MIB
 """Maximum total size of all compressed files.
 
 After a change, each node reads all of them before it applies the next log entry.
 """
-FILES_COMPARE_SECONDS: Final = 60.0
-"""Interval at which a host compares its files with the cluster's, and reverts any local edit."""
 FILES_POLL_SECONDS: Final = 0.1
 """Polling interval while a change waits for the hosts' results."""
 
@@ -78,13 +77,6 @@ class HostResult(NamedTuple):
     """The cause of a failure, or why Postfix may not notice a file that was written."""
 
 
-class SharedFilesInternals(NamedTuple):
-    """The private members of `SharedFiles` that its extension uses."""
-
-    start: Callable[[], None]
-    status: Callable[[], OptionalStatus]
-
-
 @plain_arguments()
 class SharedFiles:
     """The files that every mail host has, such as Postfix's tables.
@@ -95,24 +87,13 @@ class SharedFiles:
     """
 
     def __init__(
-        self, config: Config, folder: str | os.PathLike[str] | None, overview: Callable[[], ClusterOverview]
+        self, host: Host, config: Config, writer: Writer | None, overview: Callable[[], ClusterOverview]
     ) -> None:
-        """Create the API for a node that writes the files to `folder`.
-
-        Without a `folder`, this node writes no files, but can still change them for the other nodes.
-        """
-        self._config, self._overview = config, overview
-        self._folder = Path(folder).absolute() if folder else None
-        self._writer = None if self._folder is None else Writer(self._folder)
-
-    def _start(self) -> None:
-        """Start writing the files to the folder. This continues until the configuration is closed."""
-        if self._writer is not None:
-            self._config._apply_unwatched(PREFIX, self._writer.apply, FILES_COMPARE_SECONDS)  # noqa: SLF001
-
-    def _status(self) -> OptionalStatus:
-        """Return the shared files' part of the node's status. Never blocks."""
-        return {} if self._writer is None else {"files": self._writer.status}
+        """Create the API. Without a `writer`, this node writes no files, but can still change them for the others."""
+        self._config = config
+        self._host = host
+        self._writer = writer
+        self._overview = overview
 
     def alarms(self) -> dict[str, str]:
         """Return the messages of the active alarms, by code.
@@ -213,7 +194,7 @@ class SharedFiles:
             raise _no_file(name, "" if revision is None else f" at revision {revision}")
 
         # A revision that this node has reached does not change any more.
-        return look_up(self._config._host, CONFIG, find) if revision is None else find()  # noqa: SLF001
+        return look_up(self._host, CONFIG, find) if revision is None else find()
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, codec.Value]:
         """Return a stored version of a file with its text. The arguments and errors are those of `get`.
@@ -253,11 +234,10 @@ class SharedFiles:
             limit: The maximum number of changes to return.
         """
         limit = to_count(limit, "limit")
-        host = self._config._host  # noqa: SLF001
         found = [
             _row(each)
             for prefix in self._prefixes(name)
-            for each in History(host, prefix, partial(_is_of_file, name)).log(limit)
+            for each in History(self._host, prefix, partial(_is_of_file, name)).log(limit)
         ]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 
@@ -289,7 +269,7 @@ class SharedFiles:
 
     def _first_revision(self) -> int:
         """Return the revision that an earlier attempt of this call created inside `once`, or else 0."""
-        return self._config.transact([], []) if self._config._is_repetition() else 0  # noqa: SLF001
+        return self._config.transact([], []) if is_repetition(self._host) else 0
 
     def results(
         self, name: str, revision: int, *, node: str | None = None, deadline: float = limits.FILES_WAIT_SECONDS
@@ -357,8 +337,8 @@ class SharedFiles:
         Returns `(None, [])` if this node has no folder for files, or if there is no readable configuration.
         """
         with suppress(Refusal):  # The writer reports a configuration that cannot be read.
-            if self._folder is not None and (configuration := read_configuration()):
-                return configuration, find_uses(configuration, self._folder)
+            if self._writer is not None and (configuration := read_configuration()):
+                return configuration, find_uses(configuration, self._writer.folder)
         return None, []
 
     def _check_secrets(self, name: str, text: str, uses: list[Use]) -> None:
@@ -376,14 +356,10 @@ class SharedFiles:
         # Keys with invalid names are never written, so they do not count toward the limits.
         keys = [each for each in self._keys() if each != key and is_name(shared_key(each).removeprefix(PREFIX))]
         keys = keys[: limits.FILES]
-        others = self._config._host.query(CONFIG, lambda tables, _: read_sizes(tables, keys))  # noqa: SLF001
+        others = self._host.query(CONFIG, lambda tables, _: read_sizes(tables, keys))
         if len(others) >= limits.FILES or sum(others) + size > FILES_BYTES:
             fault = f"there is room for {limits.FILES} files with {FILES_BYTES // core_limits.MIB} MiB, compressed"
             raise Rejected(fault, subject=key, remedy="remove some: see `raftcluster files list`")
-
-    @property
-    def _internals(self) -> SharedFilesInternals:
-        return SharedFilesInternals(self._start, self._status)
 
 
 def _key(name: str, node: str | None) -> str:

@@ -5,12 +5,17 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from raftcluster.extension import Extension, NodeContext
-from raftcluster.internal.private import internals
 from raftcluster.mail.files.api import SharedFiles
+from raftcluster.mail.files.content import PREFIX
 from raftcluster.mail.files.remote import CALLS
+from raftcluster.mail.files.writer import Writer
+from raftcluster.node.extension_view import BuiltInContext
+
+FILES_COMPARE_SECONDS: Final = 60.0
+"""Interval at which a host compares its files with the cluster's, and reverts any local edit."""
 
 
 class FilesExtension(Extension):
@@ -24,16 +29,24 @@ class FilesExtension(Extension):
 
     def __init__(self, folder: str | os.PathLike[str] | None) -> None:
         self._folder = folder
+        self._writer: Writer | None = None
 
     def open(self, context: NodeContext) -> None:
+        assert isinstance(context, BuiltInContext)
         node = context.node
-        self.files = SharedFiles(node.config, None if node.is_arbiter else self._folder, node.overview)
+        self._config = context.config
+        if self._folder and not node.is_arbiter:
+            self._writer = Writer(Path(self._folder).absolute())
+        self.files = SharedFiles(context.host, node.config, self._writer, node.overview)
 
     def start(self) -> None:
-        internals(self.files).start()
+        if self._writer is not None:  # It may take long, and reports its own hangs. It stops with the configuration.
+            self._config.reconciler.add(
+                PREFIX, self._writer.apply, FILES_COMPARE_SECONDS, needs_quorum=True, is_watched=False
+            )
 
     def status(self) -> Mapping[str, Any]:
-        return internals(self.files).status()
+        return {} if self._writer is None else {"files": self._writer.status}
 
     def alarms(self) -> Mapping[str, str]:
         return self.files.alarms()

@@ -70,7 +70,7 @@ class Writer:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self.folder = folder
         # By file name. Empty at startup, so every file is written once.
         self._written: dict[str, _Written] = {}
         self._index_type = ""
@@ -97,14 +97,14 @@ class Writer:
             configuration = read_configuration()
             if wanted:
                 problems = self._write_all(wanted, configuration)
-        findings = [] if configuration is None else check_tables(configuration, self._folder)
+        findings = [] if configuration is None else check_tables(configuration, self.folder)
         self.errors = [_describe(each) for each in findings if each.level == "error"]
         warnings = {each.name: _describe(each) for each in reversed(findings)}  # The most severe one per file wins.
         left_over = []
         with suppress(OSError):
-            left_over = sorted(name for name in os.listdir(self._folder) if is_name(name) and name not in wanted)
+            left_over = sorted(name for name in os.listdir(self.folder) if is_name(name) and name not in wanted)
         self.status = FilesStatus(
-            folder=str(self._folder), revision=revision, problems=problems, warnings=warnings, left_over=left_over
+            folder=str(self.folder), revision=revision, problems=problems, warnings=warnings, left_over=left_over
         )
         if problems:
             raise FilesNotWritten("; ".join(dict.fromkeys(problems.values())))
@@ -116,12 +116,12 @@ class Writer:
         """
         if configuration is None:
             return []
-        uses = find_uses(configuration, self._folder)
+        uses = find_uses(configuration, self.folder)
         for use in uses:
             if use.runs_commands:
                 fault = f"Postfix's {use.setting} names the shared folder, so a shared file could run commands"
                 raise Refusal(
-                    fault, subject=use.setting, remedy=f"keep that table in another folder than {self._folder}"
+                    fault, subject=use.setting, remedy=f"keep that table in another folder than {self.folder}"
                 )
         index_type = configuration.value("default_database_type")
         if index_type != self._index_type:
@@ -144,7 +144,7 @@ class Writer:
                 if configuration is not None:
                     self._check_replacement(name, wanted[name], configuration, uses)
                 if self._write(name, wanted[name]):
-                    log.info("wrote %s", self._folder / name)
+                    log.info("wrote %s", self.folder / name)
                     if name.endswith(PATTERNS) or name in read_once:
                         self._written.pop(CHANGED, None)  # This makes the last step replace the table `CHANGED`.
 
@@ -157,11 +157,11 @@ class Writer:
         return problems
 
     def _prepare_folder(self) -> None:
-        if not is_dir(self._folder):
-            self._folder.mkdir()
-            self._folder.chmod(0o755)
+        if not is_dir(self.folder):
+            self.folder.mkdir()
+            self.folder.chmod(0o755)
         with suppress(OSError):
-            os.utime(self._folder)  # Blocks if the file system is frozen, which reveals that before a file must change.
+            os.utime(self.folder)  # Blocks if the file system is frozen, which reveals that before a file must change.
 
     def _check_replacement(self, name: str, value: Value, configuration: Configuration, uses: list[Use]) -> None:
         """Raise `Rejected` if Postfix could not use `value` in place of the existing file.
@@ -169,7 +169,7 @@ class Writer:
         A file's first version is not checked, because a missing file would be worse.
         """
         is_new = self._written.get(name, _NOT_WRITTEN).value != value
-        if is_new and exists(self._folder / name):
+        if is_new and exists(self.folder / name):
             # The administrator may have overridden a doubt, so keep the previous file only for a definite fault.
             check_usable(configuration, uses, name, unpack(name, value), force=True)
 
@@ -181,14 +181,14 @@ class Writer:
         except (Rejected, Refusal) as error:
             problems |= dict.fromkeys(names, str(error))
         except OSError as error:
-            problems |= {name: f"{name} cannot be written to {self._folder}: {error.strerror}" for name in names}
+            problems |= {name: f"{name} cannot be written to {self.folder}: {error.strerror}" for name in names}
 
     def _write(self, name: str, value: Value) -> bool:
         """Replace a file and its index, unless both are current. Return True if they were replaced."""
         self._job.note_progress()
         if self._written.get(name, _NOT_WRITTEN).is_current(value):
             return False
-        work = self._folder / WORK
+        work = self.folder / WORK
         shutil.rmtree(work, ignore_errors=True)  # A crash may have left it.
         work.mkdir(0o700)
         try:
@@ -201,11 +201,11 @@ class Writer:
             stamps: dict[Path, Stamp] = {}
             for path in made:
                 if stamp := _stamp(path):  # A rename keeps the stamp.
-                    target = path.replace(self._folder / path.name)
+                    target = path.replace(self.folder / path.name)
                     stamps[target] = stamp
         finally:
             shutil.rmtree(work, ignore_errors=True)
-        sync_directory(self._folder)
+        sync_directory(self.folder)
         self._written[name] = _Written(value, stamps)
         return True
 

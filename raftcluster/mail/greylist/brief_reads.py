@@ -19,7 +19,7 @@ BRIEF_READ_SECONDS: Final = 0.2
 class BriefReads:
     """A circuit breaker around the reads that checks wait for. Thread-safe."""
 
-    def __init__(self, call_soon: Callable[[Callable[[], None]], None] = lambda work: work()) -> None:
+    def __init__(self, call_soon: Callable[[Callable[[], None]], None]) -> None:
         """Create the breaker. `call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
         self._call_soon = call_soon
         # True from a failed read until the tick thread's next turn.

@@ -1,6 +1,6 @@
 """The six ways to check mail, which a node and a worker share.
 
-`Greylist` and `WorkerGreylist` each implement `_submit`, which starts the checks of a list, and the public methods
+`Greylist` and `WorkerGreylist` each have a `Checker`, whose `submit` starts the checks of a list. The public methods
 differ in how they wait for its answers. On a node, a single check is a list of one. A worker sends it as a call of its
 own, which is cheaper, and makes blocking calls on the caller's thread.
 """
@@ -39,9 +39,90 @@ Form = Literal["single", "all", "each"]
 """
 
 
-class GreylistChecks(ABC):
+class Checker(ABC):
+    """Runs the checks of `GreylistChecks`, on a node or in a worker."""
+
+    @abstractmethod
+    def submit(self, on_answers: OnAnswers, mails: list[Mail], deadline: float, form: Form, source: str | None) -> None:
+        """Start checking the mails. Unless this raises, `on_answers` receives exactly one answer for each.
+
+        `source` labels the verdicts in the mail log. It is None if the caller waits. Such a caller may give up before
+        an answer arrives, so it passes the answers that it ends up with to `record`.
+        """
+
+    @abstractmethod
+    def sliced(self, mails: list[Mail], deadline: float) -> SlicedList:
+        """Prepare the check of a list that is too long to be submitted at once."""
+
+    @abstractmethod
+    def answer_seconds(self, deadline: float) -> float:
+        """Return how long a caller waits for the answers of `submit`. Raises `Rejected` for an invalid deadline."""
+
+    def postponed_until(self) -> float:
+        """Return the monotonic time until which an answer may come later than that, because the node restarts."""
+        return 0.0
+
+    @abstractmethod
+    def overdue(self, mail: Mail) -> Verdict:
+        """Return the verdict of a mail that has no answer by then. Never blocks."""
+
+    @abstractmethod
+    def check_may_wait(self, instead: str) -> None:
+        """Raise `Rejected` on a thread that must not wait, and should use the method `instead`."""
+
+    @abstractmethod
+    def may_block(self) -> bool:
+        """Return True if `submit` may have to wait now, and so must not run in an event loop."""
+
+    @abstractmethod
+    def record(self, mails: Sequence[Mail], answers: Sequence[Answer]) -> None:
+        """Log and count the answers that waiting callers get."""
+
+    # ---- Waiting for the answers
+
+    def wait_one(self, mail: Mail, deadline: float) -> Verdict:
+        """Submit a list of one, and block until it has its verdict. It needs no `AnswerSheet`, which saves time."""
+        self.check_may_wait("submit")
+        end = time.monotonic() + self.answer_seconds(deadline)
+        mails = [mail]
+        arrived: SimpleQueue[Sequence[Answer]] = SimpleQueue()
+        self.submit(lambda _, answers: arrived.put(answers), mails, deadline, "single", None)
+        try:
+            answers = arrived.get(timeout=max(end - time.monotonic(), 0.0))
+        except Empty:
+            answers = (self.overdue(mail),)
+        self.record(mails, answers)
+        if isinstance(answer := answers[0], Verdict):
+            return answer
+        raise answer
+
+    def wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
+        """Submit the mails, and block until they have their verdicts."""
+        end = time.monotonic() + self.answer_seconds(deadline)
+        done = Flag()
+        sheet = AnswerSheet(mails, done.set)
+        self.submit(sheet.put, mails, deadline, "all", None)
+        done.wait(end - time.monotonic())
+        return self.finish(sheet)
+
+    def finish(self, sheet: AnswerSheet) -> list[Verdict]:
+        """Record and return the verdicts of a sheet, without waiting for missing ones. Raises its first error."""
+        return sheet.verdicts(self.overdue, self.record)
+
+    def group_steps(self) -> GroupSteps:
+        """Return the steps with which `LoopChecks` checks a group of `acheck` calls."""
+        return GroupSteps(
+            self._submit_group, self.may_block, self.answer_seconds, self.overdue, self.record, self.postponed_until
+        )
+
+    def _submit_group(self, on_answers: OnAnswers, mails: list[Mail], deadline: float) -> None:
+        self.submit(on_answers, mails, deadline, "single" if len(mails) == 1 else "each", None)
+
+
+class GreylistChecks:
     """The checks of the greylist, on a node and in another process."""
 
+    _checker: Checker
     # The `acheck` calls of the event loop that made the latest one.
     _loop_checks: LoopChecks | None = None
 
@@ -105,7 +186,7 @@ class GreylistChecks(ABC):
             spf_pass=spf_pass,
             helo=helo,
         )
-        return self._wait_one(mail, deadline)
+        return self._checker.wait_one(mail, deadline)
 
     async def acheck(
         self,
@@ -134,7 +215,7 @@ class GreylistChecks(ABC):
         checks = self._loop_checks
         if checks is None or checks.loop is not asyncio.get_running_loop():
             checks = self._loop_checks = LoopChecks()
-        return await checks.add(mail, deadline, self._group_steps)
+        return await checks.add(mail, deadline, self._checker.group_steps)
 
     def submit(
         self,
@@ -175,7 +256,7 @@ class GreylistChecks(ABC):
             spf_pass=spf_pass,
             helo=helo,
         )
-        self._submit(partial(answer_single, callback), [mail], deadline, "single", API)
+        self._checker.submit(partial(answer_single, callback), [mail], deadline, "single", API)
 
     def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Check several mails together, at a fraction of the cost of calling `check` for each.
@@ -193,33 +274,33 @@ class GreylistChecks(ABC):
                 `mails[3]`. A call from a callback on the tick thread or the connection thread is rejected, too.
             Unavailable: The worker is closed.
         """
-        self._check_may_wait("submit_many")
+        self._checker.check_may_wait("submit_many")
         mails = to_mails(mails)
         if len(mails) > LIST_IN_FLIGHT:
-            return self._sliced(mails, deadline).run()
-        return self._wait_all(mails, deadline)
+            return self._checker.sliced(mails, deadline).run()
+        return self._checker.wait_all(mails, deadline)
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """The asyncio version of `check_many`."""
         mails = to_mails(mails)
         if len(mails) > LIST_IN_FLIGHT:
-            return await self._sliced(mails, deadline).arun()
-        end = time.monotonic() + self._answer_seconds(deadline)
+            return await self._checker.sliced(mails, deadline).arun()
+        end = time.monotonic() + self._checker.answer_seconds(deadline)
         answers = Answers(asyncio.get_running_loop())
         future: asyncio.Future[object] = answers.loop.create_future()
         awaited = AwaitedAnswer(partial(answers.put, future))
         sheet = AnswerSheet(mails, awaited.put)
         try:
-            if self._may_block():
-                await in_thread(self._submit, sheet.put, mails, deadline, "all", None)
+            if self._checker.may_block():
+                await in_thread(self._checker.submit, sheet.put, mails, deadline, "all", None)
             else:
-                self._submit(sheet.put, mails, deadline, "all", None)
-            while not future.done() and (left := max(end, self._postponed_until()) - time.monotonic()) > 0:
+                self._checker.submit(sheet.put, mails, deadline, "all", None)
+            while not future.done() and (left := max(end, self._checker.postponed_until()) - time.monotonic()) > 0:
                 await asyncio.wait([future], timeout=left)
         except asyncio.CancelledError:
-            awaited.abandon(partial(self._finish, sheet))
+            awaited.abandon(partial(self._checker.finish, sheet))
             raise
-        return self._finish(sheet)
+        return self._checker.finish(sheet)
 
     def submit_many(self, callback: OnAnswers, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> None:
         """Submit several mails for checking, without waiting for the verdicts.
@@ -238,91 +319,7 @@ class GreylistChecks(ABC):
                 number of seconds.
             Unavailable: The worker is closed, or the mails and its pending calls together exceed the limit.
         """
-        self._submit(callback, to_mails(mails), deadline, "each", API)
-
-    # ---- What a node and a worker implement
-
-    @abstractmethod
-    def _submit(
-        self, on_answers: OnAnswers, mails: list[Mail], deadline: float, form: Form, source: str | None
-    ) -> None:
-        """Start checking the mails. Unless this raises, `on_answers` receives exactly one answer for each.
-
-        `source` labels the verdicts in the mail log. It is None if the caller waits. Such a caller may give up before
-        an answer arrives, so it passes the answers that it ends up with to `_record`.
-        """
-
-    @abstractmethod
-    def _sliced(self, mails: list[Mail], deadline: float) -> SlicedList:
-        """Prepare the check of a list that is too long to be submitted at once."""
-
-    @abstractmethod
-    def _answer_seconds(self, deadline: float) -> float:
-        """Return how long a caller waits for the answers of `_submit`. Raises `Rejected` for an invalid deadline."""
-
-    def _postponed_until(self) -> float:
-        """Return the monotonic time until which an answer may come later than that, because the node restarts."""
-        return 0.0
-
-    @abstractmethod
-    def _overdue(self, mail: Mail) -> Verdict:
-        """Return the verdict of a mail that has no answer by then. Never blocks."""
-
-    @abstractmethod
-    def _check_may_wait(self, instead: str) -> None:
-        """Raise `Rejected` on a thread that must not wait, and should use the method `instead`."""
-
-    @abstractmethod
-    def _may_block(self) -> bool:
-        """Return True if `_submit` may have to wait now, and so must not run in an event loop."""
-
-    @abstractmethod
-    def _record(self, mails: Sequence[Mail], answers: Sequence[Answer]) -> None:
-        """Log and count the answers that waiting callers get."""
-
-    # ---- Waiting for the answers
-
-    def _wait_one(self, mail: Mail, deadline: float) -> Verdict:
-        """Submit a list of one, and block until it has its verdict. It needs no `AnswerSheet`, which saves time."""
-        self._check_may_wait("submit")
-        end = time.monotonic() + self._answer_seconds(deadline)
-        mails = [mail]
-        arrived: SimpleQueue[Sequence[Answer]] = SimpleQueue()
-        self._submit(lambda _, answers: arrived.put(answers), mails, deadline, "single", None)
-        try:
-            answers = arrived.get(timeout=max(end - time.monotonic(), 0.0))
-        except Empty:
-            answers = (self._overdue(mail),)
-        self._record(mails, answers)
-        if isinstance(answer := answers[0], Verdict):
-            return answer
-        raise answer
-
-    def _wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
-        """Submit the mails, and block until they have their verdicts."""
-        end = time.monotonic() + self._answer_seconds(deadline)
-        done = Flag()
-        sheet = AnswerSheet(mails, done.set)
-        self._submit(sheet.put, mails, deadline, "all", None)
-        done.wait(end - time.monotonic())
-        return self._finish(sheet)
-
-    def _finish(self, sheet: AnswerSheet) -> list[Verdict]:
-        """Record and return the verdicts of a sheet, without waiting for missing ones. Raises its first error."""
-        return sheet.verdicts(self._overdue, self._record)
-
-    def _group_steps(self) -> GroupSteps:
-        return GroupSteps(
-            self._submit_group,
-            self._may_block,
-            self._answer_seconds,
-            self._overdue,
-            self._record,
-            self._postponed_until,
-        )
-
-    def _submit_group(self, on_answers: OnAnswers, mails: list[Mail], deadline: float) -> None:
-        self._submit(on_answers, mails, deadline, "single" if len(mails) == 1 else "each", None)
+        self._checker.submit(callback, to_mails(mails), deadline, "each", API)
 
 
 def answer_single(callback: OnVerdict, places: Sequence[int], answers: Sequence[Answer]) -> None:

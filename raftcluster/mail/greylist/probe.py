@@ -16,13 +16,10 @@ from raftcluster.extension import CheckCounts
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.concurrency.jobs import PROBE_SECONDS
-from raftcluster.internal.host import Errors, Host, Outage, submit_many
-from raftcluster.internal.private import internals
+from raftcluster.internal.host import Errors, submit_many
 from raftcluster.internal.reporting.loggers import get_queued_logger
-from raftcluster.mail.greylist.activity import Activity
-from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.backend import GreylistBackend
 from raftcluster.mail.greylist.machine.machine import NAME
-from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 log = get_queued_logger("raftcluster.greylist")
@@ -36,12 +33,11 @@ _NO_CHANGE: Final[Value] = ["merge", []]
 class CheckProbe(Background):
     """Tests whether a check would currently get a verdict from the cluster. Thread-safe."""
 
-    def __init__(self, host: Host, greylist: Greylist, activity: Activity, outage: Callable[[], Outage | None]) -> None:
+    def __init__(self, greylist: GreylistBackend) -> None:
         super().__init__("check-probe", first_pause=UNTIL_WOKEN)
-        self._host = host
-        self._outage = outage
+        self._host = greylist.host
         self._greylist = greylist
-        self._activity = activity
+        self._activity = greylist.activity
         self.deadline = limits.CALL_SECONDS
         """Seconds within which the cluster must answer a probe."""
         self.has_room: Callable[[], bool] = lambda: True
@@ -73,7 +69,7 @@ class CheckProbe(Background):
         checks = self._activity.decided()
         while not self._closed.is_set():
             # An outage has its own alarm, and probes would only pile up in the log of a leader that cannot commit.
-            if self._outage() is None:
+            if self._host.outage() is None:
                 has_succeeded = self._succeeds()
                 if has_succeeded and not successes_needed:
                     break  # A probe that never failed may not detect this fault, so its success does not count.
@@ -87,8 +83,8 @@ class CheckProbe(Background):
 
     def _succeeds(self) -> bool:
         try:
-            CheckIntake.of(self._greylist).probe()
-            return self.has_room() and (not internals(self._greylist).known_settings.replicate or self._is_committed())
+            self._greylist.intake.probe()
+            return self.has_room() and (not self._greylist.known_settings.replicate or self._is_committed())
         except Exception as error:  # noqa: BLE001 - The checks that have failed were logged.
             log.debug("a probe failed: %r", error)
             return False

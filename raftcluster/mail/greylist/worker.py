@@ -33,7 +33,7 @@ from raftcluster.internal.arguments import check_deadline, invalid
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
-from raftcluster.mail.greylist.checking import Form, GreylistChecks
+from raftcluster.mail.greylist.checking import Checker, Form, GreylistChecks
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
@@ -88,25 +88,19 @@ _Columns = list[Sequence[Any]]
 assert SLICE_MAILS <= LIST_ITEMS, "A slice fits into a list call."
 
 
-class WorkerGreylist(GreylistChecks, RemoteGreylist):
-    """`Node.greylist` in another process, with its checks.
-
-    All methods may be called from any thread, but a callback must not call a method that blocks. Times are in seconds.
-    """
+class WorkerChecker(Checker):
+    """Sends checks to the node, and gives the verdicts that the node does not."""
 
     # Overdue checks need it for their verdicts, even after the worker was closed.
     _latest_connection: NodeConnection
 
-    def __init__(self, client: StreamClient, on_unavailable: Action | None = None) -> None:
-        super().__init__(client)
+    def __init__(self, client: StreamClient, on_unavailable: Action | None) -> None:
         self._lasting = client.lasting
         self._on_unavailable: Action | None = on_unavailable
         # The last answer and its verdict, cached because simultaneous first attempts get identical answers.
         self._last: tuple[Value, Verdict | None] = ([], None)
 
-    def _submit(
-        self, on_answers: OnAnswers, mails: list[Mail], deadline: float, form: Form, source: str | None
-    ) -> None:
+    def submit(self, on_answers: OnAnswers, mails: list[Mail], deadline: float, form: Form, source: str | None) -> None:
         connection = self._latest_connection = self._lasting.connection()
         is_awaited = source is None
         if is_awaited:
@@ -134,7 +128,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         ]
         connection.send_lists(lists, keeps_order=not is_awaited)
 
-    def _wait_one(self, mail: Mail, deadline: float) -> Verdict:
+    def wait_one(self, mail: Mail, deadline: float) -> Verdict:
         """Make the call on the caller's thread, which spares it two switches to the connection's thread."""
         connection = self._lasting.connection()
         try:
@@ -145,8 +139,8 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
             return self._from_node(connection, [mail], value)[0]
         return self._without_node(connection, mail, value)
 
-    def _wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
-        """Make the calls on the caller's thread, as `_wait_one` does."""
+    def wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
+        """Make the calls on the caller's thread, as `wait_one` does."""
         connection = self._lasting.connection()
         check_deadline(deadline)
         sheet = AnswerSheet(mails, lambda: None)
@@ -155,32 +149,32 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
         for (part, _, on_part), answers in zip(parts, answers_of_parts, strict=True):
             for answer in answers:
                 self._call_back_list(on_part, connection, part, answer)
-        return self._finish(sheet)
+        return self.finish(sheet)
 
-    def _answer_seconds(self, deadline: float) -> float:
+    def answer_seconds(self, deadline: float) -> float:
         if deadline != math.inf:  # As for `check`, the node shortens it.
             check_deadline(deadline)
         return max(deadline, 0.0) + GRACE_SECONDS
 
-    def _postponed_until(self) -> float:
+    def postponed_until(self) -> float:
         return self._latest_connection.postponed_until + GRACE_SECONDS
 
-    def _overdue(self, mail: Mail) -> Verdict:
+    def overdue(self, mail: Mail) -> Verdict:
         # An answer is missing only while the connection's thread is blocked, which counts the check later.
         connection = self._latest_connection
         error = OutcomeUnknown("check: timed out waiting for an answer", subject=connection.path)
         return self._decide_alone(connection, [mail], error)[0]
 
-    def _check_may_wait(self, instead: str) -> None:
+    def check_may_wait(self, instead: str) -> None:
         self._lasting.connection().check_may_wait()
 
-    def _may_block(self) -> bool:
+    def may_block(self) -> bool:
         return False
 
-    def _record(self, mails: Sequence[Mail], answers: Sequence[Answer]) -> None:
+    def record(self, mails: Sequence[Mail], answers: Sequence[Answer]) -> None:
         """Do nothing: the node logs its verdicts, and `_undecided` counts the others."""
 
-    def _sliced(self, mails: list[Mail], deadline: float) -> SlicedList:
+    def sliced(self, mails: list[Mail], deadline: float) -> SlicedList:
         check_deadline(deadline)
         connection = self._latest_connection = self._lasting.connection()
         end = time.monotonic() + deadline
@@ -207,7 +201,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
             error = Unavailable("no time is left for the rest of the list", subject="mails", remedy=remedy)
             return self._undecided(connection, part, error)
 
-        steps = SliceSteps(validate, start, self._finish, skip)
+        steps = SliceSteps(validate, start, self.finish, skip)
         return SlicedList(mails, steps, decide_by=end, answer_by=end + GRACE_SECONDS, window=_LIST_WINDOW)
 
     def _outgoing_list(self, columns: _Columns, deadline: float) -> OutgoingCall:
@@ -314,6 +308,17 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
             _AUTHENTICATED if mail.authenticated else undecided(action, reason, delay, text, mail.recipient)
             for mail in mails
         ]
+
+
+class WorkerGreylist(GreylistChecks, RemoteGreylist):
+    """`Node.greylist` in another process, with its checks.
+
+    All methods may be called from any thread, but a callback must not call a method that blocks. Times are in seconds.
+    """
+
+    def __init__(self, client: StreamClient, on_unavailable: Action | None = None) -> None:
+        super().__init__(client)
+        self._checker = WorkerChecker(client, on_unavailable)
 
 
 def _lacks_greylist(connection: NodeConnection) -> bool:

@@ -11,15 +11,13 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import repeat
 from pathlib import Path
 from typing import Any
 
-from raftcluster.config.local_keys import LocalConfig
+from raftcluster.config.local_keys import LocalValues
 from raftcluster.errors import Forked, Rejected
 from raftcluster.internal.concurrency.supervision import Supervision
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.version import VERSION
 from raftcluster.mail.greylist.machine.check import Mail
@@ -27,7 +25,6 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.entry import LOG, MailLogEntry
 from raftcluster.mail.maillog.exporter import Exporter
-from raftcluster.mail.maillog.files import LogPage
 from raftcluster.mail.maillog.formats import Device
 from raftcluster.mail.maillog.interface import MailLogInterface
 from raftcluster.mail.maillog.settings import PREFIX, MailLogSettings
@@ -38,18 +35,147 @@ from raftcluster.status import MailLogStatus
 log = get_queued_logger("raftcluster.maillog")
 
 
-@dataclass(frozen=True, slots=True)
-class MailLogInternals:
-    """The private members of `MailLog` that the node's mail extensions use."""
+class MailLogBackend:
+    """Runs the writer and the exporter of this node's mail log, as its settings demand. Thread-safe."""
 
-    alarms: Callable[[], dict[str, str]]
-    close: Callable[[], None]
-    decided: Callable[[Mail, Verdict, str, str], None]
-    decided_many: Callable[[Sequence[Mail], Sequence[Verdict], str, Sequence[str]], None]
-    durable: Callable[[], int]
-    folder: Path
-    note_dropped: Callable[[int], None]
-    settings: MailLogSettings
+    def __init__(
+        self, folder: Path, local: LocalValues, facts: Mapping[str, Any], is_date_certain: Callable[[], bool]
+    ) -> None:
+        """Open the log in `folder`. `local` holds the settings, and `facts` is the content of node.json.
+
+        While `is_date_certain` returns False, no file is deleted for its age. The size limit still applies.
+        """
+        self._is_date_certain = is_date_certain
+        self.folder = folder
+        self._local = local
+        self._supervision = Supervision.current()
+        name, node_id, cluster, cluster_id = (str(facts[key]) for key in ("name", "node_id", "cluster", "cluster_id"))
+        self._device = Device(name, node_id, cluster, cluster_id, VERSION)
+        # Guards changes of the settings, and `close`.
+        self._lock = threading.Lock()
+        self._writer: MailLogWriter | None = None
+        self._exporter: Exporter | None = None
+        self._closed = False
+        self._open_error = ""
+        self.settings = MailLogSettings()
+        local.guard(PREFIX, MailLogSettings.of, self._configure)
+        self._configure()
+
+    def decided(self, asked: Mail, verdict: Verdict, source: str, spf: str = "") -> None:
+        """Log the greylist's verdict on one mail without blocking. `source` names the caller, such as `policy`."""
+        if (writer := self._writer) is not None:
+            writer.put((time.time(), source, asked, verdict, spf))
+
+    def decided_many(
+        self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str, spf: Sequence[str] = ()
+    ) -> None:
+        """Log the greylist's verdicts on a batch of mails without blocking. `spf` has their SPF results."""
+        if (writer := self._writer) is not None:
+            writer.put(*zip(repeat(time.time()), repeat(source), mails, verdicts, spf or repeat("")))
+
+    def put(self, entry: MailLogEntry) -> None:
+        """Log an application's entry without blocking."""
+        if (writer := self._writer) is not None:
+            writer.put(entry)
+
+    def flush(self, seconds: float) -> bool:
+        """Wait until the queued entries are written. Return False after `seconds`."""
+        writer = self._writer
+        return writer is None or writer.flush(seconds)
+
+    def status(self) -> MailLogStatus:
+        """Return the state of the files, the writer and the exporter. It reads the disk."""
+        writer, exporter, size, first, last = self._writer, self._exporter, 0, 0, 0
+        try:
+            last = files.last_sequence(self.folder) if writer is None else writer.last
+            found = files.files(self.folder)
+            first = found[0].first if found else 0
+            size = sum(each.path.stat().st_size for each in found)
+        except OSError as error:  # deleted meanwhile, or unreadable
+            log.info("cannot read the mail log's files: %s", error)
+        return {
+            "enabled": self.settings.enabled,
+            "first": first,
+            "last": last,
+            "bytes": size,
+            "dropped": 0 if writer is None else writer.dropped,
+            "unsure": 0 if writer is None else writer.unsure,
+            "trouble": self._open_error if writer is None else writer.problem,
+            "export": None if exporter is None else exporter.status(),
+        }
+
+    def alarms(self) -> dict[str, str]:
+        """Return the log's current problem, if any, keyed by its alarm code, for `Node.status`."""
+        writer = self._writer
+        problem = self._open_error if writer is None else writer.problem
+        return {"maillog": problem} if problem else {}
+
+    def durable(self) -> int:
+        """Return the highest entry number that is synced to disk.
+
+        Only entries up to this number may leave the node. The module `writer` explains why.
+        """
+        if (writer := self._writer) is not None:
+            return writer.durable
+        try:
+            return files.last_sequence(self.folder)  # the writer synced the files when it closed
+        except OSError:
+            return 0
+
+    def close(self) -> None:
+        """Write the queued entries and stop the threads. Idempotent."""
+        with self._lock:
+            self._closed = True
+            writer, exporter = self._writer, self._exporter
+        if writer is not None:
+            writer.close()
+        if exporter is not None:
+            exporter.close()
+        self._writer = self._exporter = None  # only now, because `durable` asks the writer until it has closed
+
+    def note_dropped(self, count: int) -> None:
+        """Count entries that a worker has dropped, and log their number."""
+        if (writer := self._writer) is not None:
+            writer.note_dropped(count)
+
+    def _configure(self) -> None:
+        """Apply the current settings, starting or stopping the writer and the exporter as needed."""
+        with self._lock, self._supervision.adopting():
+            if self._closed:
+                return
+            try:
+                self.settings = MailLogSettings.of(self._local.values(PREFIX))
+            except Rejected as error:  # they were set by another version
+                log.error("ignoring the mail log's settings: %s", error)
+            if not self.settings.enabled:
+                self._open_error = ""
+            writer = self._writer
+            if writer is not None and self.settings.enabled:
+                writer.configure(self.settings)
+            elif writer is not None:
+                writer.close()
+                self._writer = None  # only now, as in `close`
+            elif self.settings.enabled:
+                try:
+                    self._writer = MailLogWriter(
+                        self.folder, self.settings, on_durable=self._on_durable, is_date_certain=self._is_date_certain
+                    )
+                    self._open_error = ""
+                except OSError as error:
+                    self._open_error = str(error)
+                    log.error("cannot open the mail log: %s", error)
+            exporter = self._exporter
+            if exporter is not None and self.settings.export:
+                exporter.configure(self.settings)
+            elif exporter is not None:
+                self._exporter = None
+                exporter.close()
+            elif self.settings.export:
+                self._exporter = Exporter(self.folder, self._device, self.settings, self.durable)
+
+    def _on_durable(self) -> None:
+        if (exporter := self._exporter) is not None:
+            exporter.wake()
 
 
 class MailLog(MailLogInterface):
@@ -59,45 +185,9 @@ class MailLog(MailLogInterface):
     `Node.logs` merges the logs of all members. The methods may be called from any thread.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        local: LocalConfig,
-        facts: Mapping[str, Any],
-        is_date_certain: Callable[[], bool] = lambda: True,
-    ) -> None:
-        """Open the log in `folder`. `local` holds the settings, and `facts` is the content of node.json.
-
-        While `is_date_certain` returns False, no file is deleted for its age. The size limit still applies.
-        """
-        self._is_date_certain = is_date_certain
-        self._folder = folder
-        self._local = local
-        self._supervision = Supervision.current()
+    def __init__(self, backend: MailLogBackend) -> None:
+        self._backend = backend
         self._pid = os.getpid()
-        name, node_id, cluster, cluster_id = (str(facts[key]) for key in ("name", "node_id", "cluster", "cluster_id"))
-        self._device = Device(name, node_id, cluster, cluster_id, VERSION)
-        # Guards changes of the settings, and `close`.
-        self._lock = threading.Lock()
-        self._writer: MailLogWriter | None = None
-        self._exporter: Exporter | None = None
-        self._closed = False
-        self._open_error = ""
-        self._settings = MailLogSettings()
-        internals(local).guard(PREFIX, MailLogSettings.of, self._configure)
-        self._configure()
-
-    def _decided(self, asked: Mail, verdict: Verdict, source: str, spf: str = "") -> None:
-        """Log the greylist's verdict on one mail without blocking. `source` names the caller, such as `policy`."""
-        if (writer := self._writer) is not None:
-            writer.put((time.time(), source, asked, verdict, spf))
-
-    def _decided_many(
-        self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str, spf: Sequence[str] = ()
-    ) -> None:
-        """Log the greylist's verdicts on a batch of mails without blocking. `spf` has their SPF results."""
-        if (writer := self._writer) is not None:
-            writer.put(*zip(repeat(time.time()), repeat(source), mails, verdicts, spf or repeat("")))
 
     def write(
         self,
@@ -125,8 +215,8 @@ class MailLog(MailLogInterface):
             raise Rejected(
                 "an entry needs a category of its own, and an action", subject="maillog", remedy=f"not {LOG!r}"
             )
-        if (writer := self._writer) is not None:
-            writer.put(
+        if self._backend.settings.enabled:
+            self._backend.put(
                 MailLogEntry(
                     time.time(),
                     cut(action),
@@ -153,118 +243,10 @@ class MailLog(MailLogInterface):
         Raises:
             OSError: The log files cannot be read.
         """
-        return files.entries(self._folder, since)
-
-    def _page(self, after: int = 0, since: float = 0.0) -> LogPage:
-        """Return a page of raw lines from the log files. See `files.page`."""
-        return files.page(self._folder, after, since)
+        return files.entries(self._backend.folder, since)
 
     def flush(self, seconds: float = 10.0) -> bool:
-        writer = self._writer
-        return writer is None or writer.flush(seconds)
+        return self._backend.flush(seconds)
 
     def status(self) -> MailLogStatus:
-        writer, exporter, size, first, last = self._writer, self._exporter, 0, 0, 0
-        try:
-            last = files.last_sequence(self._folder) if writer is None else writer.last
-            found = files.files(self._folder)
-            first = found[0].first if found else 0
-            size = sum(each.path.stat().st_size for each in found)
-        except OSError as error:  # deleted meanwhile, or unreadable
-            log.info("cannot read the mail log's files: %s", error)
-        return {
-            "enabled": self._settings.enabled,
-            "first": first,
-            "last": last,
-            "bytes": size,
-            "dropped": 0 if writer is None else writer.dropped,
-            "unsure": 0 if writer is None else writer.unsure,
-            "trouble": self._open_error if writer is None else writer.problem,
-            "export": None if exporter is None else exporter.status(),
-        }
-
-    def _alarms(self) -> dict[str, str]:
-        """Return the log's current problem, if any, keyed by its alarm code, for `Node.status`."""
-        writer = self._writer
-        problem = self._open_error if writer is None else writer.problem
-        return {"maillog": problem} if problem else {}
-
-    def _durable(self) -> int:
-        """Return the highest entry number that is synced to disk.
-
-        Only entries up to this number may leave the node. The module `writer` explains why.
-        """
-        if (writer := self._writer) is not None:
-            return writer.durable
-        try:
-            return files.last_sequence(self._folder)  # the writer synced the files when it closed
-        except OSError:
-            return 0
-
-    def _close(self) -> None:
-        """Write the queued entries and stop the threads. Idempotent."""
-        with self._lock:
-            self._closed = True
-            writer, exporter = self._writer, self._exporter
-        if writer is not None:
-            writer.close()
-        if exporter is not None:
-            exporter.close()
-        self._writer = self._exporter = None  # only now, because `durable` asks the writer until it has closed
-
-    def _note_dropped(self, count: int) -> None:
-        """Count entries that a worker has dropped, and log their number."""
-        if (writer := self._writer) is not None:
-            writer.note_dropped(count)
-
-    def _configure(self) -> None:
-        """Apply the current settings, starting or stopping the writer and the exporter as needed."""
-        with self._lock, self._supervision.adopting():
-            if self._closed:
-                return
-            try:
-                self._settings = MailLogSettings.of(internals(self._local).values(PREFIX))
-            except Rejected as error:  # they were set by another version
-                log.error("ignoring the mail log's settings: %s", error)
-            if not self._settings.enabled:
-                self._open_error = ""
-            writer = self._writer
-            if writer is not None and self._settings.enabled:
-                writer.configure(self._settings)
-            elif writer is not None:
-                writer.close()
-                self._writer = None  # only now, as in `close`
-            elif self._settings.enabled:
-                try:
-                    self._writer = MailLogWriter(
-                        self._folder, self._settings, on_durable=self._on_durable, is_date_certain=self._is_date_certain
-                    )
-                    self._open_error = ""
-                except OSError as error:
-                    self._open_error = str(error)
-                    log.error("cannot open the mail log: %s", error)
-            exporter = self._exporter
-            if exporter is not None and self._settings.export:
-                exporter.configure(self._settings)
-            elif exporter is not None:
-                self._exporter = None
-                exporter.close()
-            elif self._settings.export:
-                self._exporter = Exporter(self._folder, self._device, self._settings, self._durable)
-
-    def _on_durable(self) -> None:
-        if (exporter := self._exporter) is not None:
-            exporter.wake()
-
-    @property
-    def _internals(self) -> MailLogInternals:
-        return MailLogInternals(
-            alarms=self._alarms,
-            close=self._close,
-            decided=self._decided,
-            decided_many=self._decided_many,
-            durable=self._durable,
-            folder=self._folder,
-            note_dropped=self._note_dropped,
-            settings=self._settings,
-        )
+        return self._backend.status()

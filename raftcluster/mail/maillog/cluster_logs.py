@@ -12,11 +12,10 @@ from typing import Final
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Unavailable
 from raftcluster.extension import Stream
-from raftcluster.internal.private import internals
 from raftcluster.mail.maillog import files
-from raftcluster.mail.maillog.api import MailLog
+from raftcluster.mail.maillog.api import MailLogBackend
 from raftcluster.mail.maillog.files import LogPage
-from raftcluster.mail.maillog.merge import FROM_THE_END, MemberSource, MergedLog, Source, serve
+from raftcluster.mail.maillog.merge import FROM_THE_END, LogMerge, MemberSource, MergedLog, Source, serve
 from raftcluster.membership.api import Members
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.storage.directory import DataDirectory
@@ -34,20 +33,24 @@ class ClusterLogs:
     def __init__(
         self,
         node_id: str,
-        own: MailLog,
+        own: MailLogBackend,
         members: Members,
         open_stream: Callable[[str, str], Stream],
         closing: threading.Event,
     ) -> None:
         self._node_id, self._own, self._members, self._open, self._closing = node_id, own, members, open_stream, closing
 
-    def read(self, since: float | None, *, follow: bool, own_only: bool = False) -> MergedLog:
-        """Return the merged mail log, as `Node.logs` does. With `own_only`, only this node's log is read."""
+    def read(self, since: float | None, *, follow: bool) -> MergedLog:
+        """Return the merged mail log, as `Node.logs` does."""
+        return MergedLog(self.merge(since, follow=follow))
+
+    def merge(self, since: float | None, *, follow: bool, own_only: bool = False) -> LogMerge:
+        """Start merging the members' logs. With `own_only`, only this node's log is read."""
         if own_only:
             own = {name: source for name, source in self.sources().items() if source == self._page}
-            return MergedLog(own, since, follow, self._closing)
+            return LogMerge(own, since, follow, self._closing)
         new_sources = partial(self._new_sources, set())
-        return MergedLog(new_sources(), since, follow, self._closing, new_sources)
+        return LogMerge(new_sources(), since, follow, self._closing, new_sources)
 
     def sources(self) -> dict[str, Source]:
         """Return each member's log source, by member name."""
@@ -69,7 +72,7 @@ class ClusterLogs:
         serve(stream, self._page)
 
     def _page(self, after: int, since: float, wait: float) -> LogPage:
-        return _page(internals(self._own).folder, self._closing, after, since, wait, internals(self._own).durable)
+        return _page(self._own.folder, self._closing, after, since, wait, self._own.durable)
 
 
 def read_logs(path: str | os.PathLike[str], since: float | None = None, *, follow: bool = False) -> MergedLog:
@@ -96,7 +99,7 @@ def read_logs(path: str | os.PathLike[str], since: float | None = None, *, follo
         files.files(directory.path / FOLDER)
     closing = threading.Event()
     source = partial(_page, directory.path / FOLDER, closing)
-    return MergedLog({name: source}, since, follow, closing)
+    return MergedLog(LogMerge({name: source}, since, follow, closing))
 
 
 def _page(

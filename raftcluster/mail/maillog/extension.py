@@ -14,13 +14,13 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension, Metric, NodeContext, StreamService
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
-from raftcluster.internal.private import internals
 from raftcluster.internal.retries.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
 from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.mail.maillog import remote, remote_reading
-from raftcluster.mail.maillog.api import MailLog
+from raftcluster.mail.maillog.api import MailLog, MailLogBackend
 from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
+from raftcluster.node.extension_view import BuiltInContext
 
 MAILLOG_STREAMS: Final = 8
 """Maximum number of concurrent streams on which members read this node's mail log, one per reading client."""
@@ -41,7 +41,7 @@ def _write_once(extension: MailLogExtension, **entry: Any) -> None:
 
 
 class MailLogExtension(Extension):
-    """The mail log extension. Once open, it provides this node's log as `maillog`, and all logs as `cluster_logs`."""
+    """The mail log extension. Once open, it has this node's `maillog` and its `backend`, and the `cluster_logs`."""
 
     name = "maillog"
     calls = (
@@ -56,12 +56,14 @@ class MailLogExtension(Extension):
         self.requests = RecentRequests()
 
     def open(self, context: NodeContext) -> None:
+        assert isinstance(context, BuiltInContext)
         node = context.node
-        self.maillog = MailLog(
-            context.directory / FOLDER, node.config.local, node.facts, partial(_is_date_certain, context.host)
+        self.backend = MailLogBackend(
+            context.directory / FOLDER, context.config.local, node.facts, partial(_is_date_certain, context.host)
         )
-        self._parts.callback(internals(self.maillog).close)
-        self.cluster_logs = ClusterLogs(node.id, self.maillog, node.members, context.links.open_stream, context.closing)
+        self._parts.callback(self.backend.close)
+        self.maillog = MailLog(self.backend)
+        self.cluster_logs = ClusterLogs(node.id, self.backend, node.members, context.links.open_stream, context.closing)
         self._status = DiskReading(self.maillog.status)
 
     def close(self) -> None:
@@ -72,7 +74,7 @@ class MailLogExtension(Extension):
         match counts:
             case [[int(count)]] if 0 < count < WORKER_COUNT_LIMIT:
                 if self.requests.admit():
-                    internals(self.maillog).note_dropped(count)
+                    self.backend.note_dropped(count)
             case _:
                 raise invalid("counts", counts, "give one row with a positive number")
 
@@ -80,7 +82,7 @@ class MailLogExtension(Extension):
         return {"maillog": self._status.get()}
 
     def alarms(self) -> Mapping[str, str]:
-        return internals(self.maillog).alarms()
+        return self.backend.alarms()
 
     def metrics(self) -> Iterator[Metric]:
         status = self._status.get()

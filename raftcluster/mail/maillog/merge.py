@@ -102,17 +102,26 @@ def greylist_entries(batches: Batches) -> Iterator[Logged]:
     return (each for batch in batches for each in batch.entries if each.entry.category == GREYLISTING)
 
 
-class MergedLogInternals(NamedTuple):
-    """The private member of `MergedLog` that serves its clients."""
-
-    line_batches: Callable[[], Generator[LineBatch]]
-
-
 class MergedLog:
     """The merged mail logs of several nodes, as an iterable of batches.
 
     Iterate over it only once. Reading stops when the iterator is dropped, or when any thread calls `close`.
     """
+
+    def __init__(self, merge: LogMerge) -> None:
+        self._merge = merge
+
+    def __iter__(self) -> Iterator[Batch]:
+        with contextlib.closing(self._merge.line_batches()) as batches:
+            yield from map(LineBatch.parsed, batches)
+
+    def close(self) -> None:
+        """Stop reading. Idempotent."""
+        self._merge.close()
+
+
+class LogMerge:
+    """Reads the logs of several nodes on a thread each, and merges their lines without parsing them."""
 
     def __init__(
         self,
@@ -120,7 +129,7 @@ class MergedLog:
         since: float | None,
         follow: bool,
         closing: threading.Event,
-        new_sources: Callable[[], Mapping[str, Source]] = dict,
+        new_sources: Callable[[], Mapping[str, Source]] | None = None,
     ) -> None:
         """Start reading the `sources`, which are keyed by node name.
 
@@ -145,16 +154,8 @@ class MergedLog:
             self.close()
             raise
 
-    def __iter__(self) -> Iterator[Batch]:
-        with contextlib.closing(self._line_batches()) as batches:
-            yield from map(LineBatch.parsed, batches)
-
-    @property
-    def _internals(self) -> MergedLogInternals:
-        return MergedLogInternals(self._line_batches)
-
-    def _line_batches(self) -> Generator[LineBatch]:
-        """Yield the batches without parsing them. This is an alternative to iterating over the log; do not do both."""
+    def line_batches(self) -> Generator[LineBatch]:
+        """Yield the merged lines, and stop reading at the end. Call it only once."""
         try:
             yield from self._batches()
         finally:
@@ -172,6 +173,8 @@ class MergedLog:
 
     def _follow_new_nodes(self) -> None:
         """Start reading the logs of newly joined nodes."""
+        if self._new_sources is None:
+            return
         now = time.time()
         try:
             sources = self._new_sources()

@@ -58,7 +58,7 @@ class PolicyExtension(Extension):
             return
         if native.EXTENSION is None and not native.is_turned_off():
             log.warning("no C extension (%s): %s", native.EXTENSION_STATE, native.COST)
-        greylist = self._greylist.greylist
+        greylist = self._greylist.backend
         greylist.preload()
         wait_for_quorum()
         server = PolicyServer(

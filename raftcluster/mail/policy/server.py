@@ -46,15 +46,13 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import spell_address, to_address, with_brackets
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.timing.latencies import Latencies
-from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.backend import GreylistBackend
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
-from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS, Verdict
 from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.admission import CheckAdmission
@@ -133,7 +131,7 @@ class PolicyServer:
 
     def __init__(
         self,
-        greylist: Greylist,
+        greylist: GreylistBackend,
         listen: str,
         *,
         deadline: float = core_limits.CALL_SECONDS,
@@ -153,7 +151,7 @@ class PolicyServer:
         self._greylist, self._listen, self._deadline = greylist, listen, deadline
         # Seconds after which a batch is overdue.
         self._batch_timeout = deadline - min(BRIEF_READ_SECONDS, deadline * RESERVE_SHARE)
-        self._intake = CheckIntake.of(greylist)
+        self._intake = greylist.intake
         self._admission: CheckAdmission[_Batch] = CheckAdmission(self._batch_timeout / 2)
         self._address = parse_listen(listen)
         self._limit, self._idle_seconds, self._request_seconds = connections, idle_seconds, request_seconds
@@ -227,7 +225,7 @@ class PolicyServer:
 
     def postfix_line(self) -> str:
         """Return the restriction for Postfix's main.cf."""
-        return self._postfix_line(self.address, self._deadline, internals(self._greylist).known_settings.on_unavailable)
+        return self._postfix_line(self.address, self._deadline, self._greylist.known_settings.on_unavailable)
 
     def stats(self) -> dict[str, int]:
         """Return the number of open connections, and the counters since startup.
@@ -463,7 +461,7 @@ class PolicyServer:
     def _without_verdict(self, error: RaftclusterError | None) -> tuple[Verdict, str]:
         """Return the server's fallback verdict and its action, after an error or once the deadline has passed."""
         is_invalid = isinstance(error, Rejected)
-        chosen: Action = PASS if is_invalid else internals(self._greylist).known_settings.without_cluster()
+        chosen: Action = PASS if is_invalid else self._greylist.known_settings.without_cluster()
         if is_invalid:  # An invalid request stays invalid, so deferring would block the mail forever.
             self.warn("rejected", f"{error}; passed without greylisting")
         else:

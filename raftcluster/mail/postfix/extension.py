@@ -15,7 +15,6 @@ from typing import Final
 from raftcluster.errors import Refusal
 from raftcluster.extension import Extension, NodeContext
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.files.content import PREFIX
 from raftcluster.mail.files.extension import FilesExtension
@@ -109,7 +108,7 @@ class PostfixExtension(Extension):
 
         if self._is_used():
             signs = configuration.value("recipient_delimiter").replace("+", "")  # A plus always starts an extension.
-            internals(self._greylist.greylist).indexer.use_delimiters(signs)
+            self._greylist.backend.indexer.use_delimiters(signs)
         findings = api.findings_in(configuration, use)
         if use.quarantine is None:
             findings += unserved.check_quarantine(configuration)

@@ -21,13 +21,12 @@ from raftcluster import codec
 from raftcluster.errors import TryAgain
 from raftcluster.extension import NodeContext
 from raftcluster.internal.arguments import invalid, to_address
-from raftcluster.internal.private import internals
 from raftcluster.internal.timing.time_jumps import DAY_MS, unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.attachment import Deliver
+from raftcluster.mail.quarantine.backend import QuarantineBackend
 from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.copies.second_copy import NewMessage, SecondCopy
@@ -74,7 +73,7 @@ class HeldMail:
     def __init__(
         self,
         context: NodeContext,
-        quarantine: Quarantine,
+        quarantine: QuarantineBackend,
         maillog: MailLog,
         folder: Path,
         size: int,
@@ -104,9 +103,8 @@ class HeldMail:
         self._loop = ""
         self.room = StoreRoom(context.host, self.store, self.copies.limits_of_others)
         delivery = PostfixDelivery(self._connect)
-        quarantine.attach(KEY, self.copies.open, delivery)
         self.handing_back = HandingBack(context.links, context.local, self._other_members, delivery)
-        internals(quarantine).set_storage(self)
+        quarantine.attach([KEY], self.copies.open, delivery, self)
         self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
@@ -177,8 +175,9 @@ class HeldMail:
                 is_retry = False
                 recorded = to_recorded(reason, first.get("subject", ""))
                 lifetime = self._host.query(NAME, _read_lifetime)
-                capture = internals(self._quarantine).capture
-                capture(envelope, digest, len(message), ident, recorded, lifetime, ident, _step_seconds(end))
+                self._quarantine.capture(
+                    envelope, digest, len(message), ident, recorded, lifetime, ident, _step_seconds(end)
+                )
         self.second_copy.make(NewMessage(ident, digest, message, is_retry), end)
         self.unacknowledged.acknowledge(ident)
         self._report(ident, envelope, first, client)

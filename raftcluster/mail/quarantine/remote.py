@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, declared_by
@@ -14,7 +14,6 @@ from raftcluster.codec import Value
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
-from raftcluster.internal.private import internals
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.quarantine.api import Quarantine, stores_no_messages
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -26,6 +25,7 @@ from raftcluster.mail.quarantine.search.search import SearchPage
 from raftcluster.mail.quarantine.sending import send_to_hold
 
 if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.backend import QuarantineBackend
     from raftcluster.mail.quarantine.copies.census import Census
     from raftcluster.mail.quarantine.held_mail import HeldMail
     from raftcluster.mail.quarantine.uploads import Uploads
@@ -39,6 +39,7 @@ class _Owner(Protocol):
     """What the calls use of `QuarantineExtension`, which imports this module."""
 
     quarantine: Quarantine
+    backend: QuarantineBackend
     census: Census
     held_mail: HeldMail | None
 
@@ -118,18 +119,11 @@ def _search_forward(
 ) -> SearchPage:
     """Return a page as `Quarantine.search` does, but oldest first, and from this node's copy of the data."""
     terms = to_terms(sender, recipient, address, subject, since, before, exact)
-    return internals(extension.quarantine).search_forward(terms, cursor)
+    return extension.backend.search_forward(terms, cursor)
 
 
 CALLS.add(SocketCall("quarantine.upload", api=_uploaded, run=_uploaded))
 CALLS.add(SocketCall("quarantine.hold", api=Quarantine.hold, run=_held))
-
-
-class RemoteQuarantineInternals(NamedTuple):
-    """The private calls of the quarantine that the command line makes."""
-
-    copies: Callable[[str], dict[str, str] | None]
-    search_forward: Callable[..., SearchPage]
 
 
 class RemoteQuarantine(ApiPart):
@@ -197,12 +191,12 @@ class RemoteQuarantine(ApiPart):
     new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id, is_brief=True)
     capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
 
-    _census = CALLS.call("quarantine.census", _census, _census, workers=False)[0]
-    _copies = CALLS.call("quarantine.copies", _copies, _copies, workers=False, right="change")[0]
-    _forward = CALLS.call("quarantine.search_forward", _search_forward, _search_forward, workers=False, right="change")[
-        0
-    ]
 
-    @property
-    def _internals(self) -> RemoteQuarantineInternals:
-        return RemoteQuarantineInternals(self._copies, self._forward)
+class QuarantineListings(ApiPart):
+    """The calls of the quarantine that only the command line makes."""
+
+    census = CALLS.call("quarantine.census", _census, _census, workers=False)[0]
+    copies = CALLS.call("quarantine.copies", _copies, _copies, workers=False, right="change")[0]
+    search_forward = CALLS.call(
+        "quarantine.search_forward", _search_forward, _search_forward, workers=False, right="change"
+    )[0]

@@ -18,7 +18,7 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.mail.maillog.files import LogPage
-from raftcluster.mail.maillog.merge import MemberSource, MergedLog, Source
+from raftcluster.mail.maillog.merge import LogMerge, MemberSource, MergedLog, Source
 from raftcluster.transport import interpreter
 
 _PROGRAM: Final = f"import os\nos.nice(5)\nfrom {__name__} import main\nmain()"
@@ -77,7 +77,7 @@ def main() -> None:
 
     names, since = _read(sys.stdin.buffer)
     sources = {name: partial(page, name) for name in names}
-    report = greylist_report(lambda start: MergedLog(sources, start, False, orphaned), since=since)
+    report = greylist_report(lambda start: MergedLog(LogMerge(sources, start, False, orphaned)), since=since)
     if not orphaned.is_set():
         with pipes:
             _write(sys.stdout.buffer, report_html(report, fragment=True))

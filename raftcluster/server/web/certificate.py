@@ -13,10 +13,9 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
-from raftcluster.node.node import CoreNode
+from raftcluster.node.backend import NodeBackend
 from raftcluster.transport import certificates, tls
 
 WEB_PEM_BYTES: Final = 1 * MIB
@@ -33,21 +32,19 @@ _REMEDY: Final = "provide a certificate and its unencrypted key in PEM format, o
 class WebCertificate:
     """A TLS context that tracks the certificate file, the key file and the cluster's roots. Not thread-safe."""
 
-    def __init__(self, node: CoreNode, host: str) -> None:
+    def __init__(self, node: NodeBackend, host: str) -> None:
         """Load the certificate and its key. Raises `Refusal`.
 
         If there is no certificate yet, create a self-signed one for `host` and the node's names, and a key if needed.
         """
         self._node = node
-        self._files = internals(node).directory.path / CERTIFICATE, internals(node).directory.path / KEY
+        self._files = node.directory.path / CERTIFICATE, node.directory.path / KEY
         if not exists(self._files[0]):
             if not exists(self._files[1]):
-                internals(node).directory.write(KEY, certificates.new_key())
-            names = [node.name, internals(node).facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
+                node.directory.write(KEY, certificates.new_key())
+            names = [node.api.name, node.facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
             key = _read(self._files[1])
-            internals(node).directory.write(
-                CERTIFICATE, certificates.self_signed(key, names, limits.WEB_CERTIFICATE_DAYS)
-            )
+            node.directory.write(CERTIFICATE, certificates.self_signed(key, names, limits.WEB_CERTIFICATE_DAYS))
         self._last_error = ""
         self._loaded: object = None
         self._load()
@@ -66,7 +63,7 @@ class WebCertificate:
             self._last_error = str(error)
 
     def _load(self) -> None:
-        roots = internals(self._node).mesh.roots()
+        roots = self._node.mesh.roots()
         try:
             contents = [_read(each) for each in self._files]
             if (contents, roots) != self._loaded:

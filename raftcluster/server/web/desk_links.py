@@ -25,13 +25,12 @@ from raftcluster.config.machine import NAME as CONFIG
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.machines import absence
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.call_threads import in_thread
 
 if TYPE_CHECKING:
-    from raftcluster.node.node import CoreNode
+    from raftcluster.node.backend import NodeBackend
 
 LINK_CHANGE_SECONDS: Final = 5.0
 """How long a change to the links waits for a quorum. Longer than an election."""
@@ -62,13 +61,13 @@ class DeskLink(NamedTuple):
     digest: str
 
 
-def issue(node: CoreNode, name: str, expires: int, author: str) -> dict[str, Value]:
+def issue(node: NodeBackend, name: str, expires: int, author: str) -> dict[str, Value]:
     """Store a new link, and return its `id` and its `token`. Raises the same errors as `Config.set`."""
     link_id = secrets.token_hex(6)
     token = f"desk.{link_id}.{secrets.token_hex(20)}"
-    value: Value = {"name": name, "expires": expires, "cluster": node.cluster_id, "sha256": _digest(token)}
+    value: Value = {"name": name, "expires": expires, "cluster": node.api.cluster_id, "sha256": _digest(token)}
     reason = f"the help desk's link for {name} is issued"
-    node.config.set(PREFIX + link_id, value, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
+    node.api.config.set(PREFIX + link_id, value, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
     _remove_invalid(node, author)
     return {"id": link_id, "token": token}
 
@@ -78,7 +77,7 @@ def is_link(token: str) -> bool:
     return _TOKEN.fullmatch(token) is not None
 
 
-async def holder(node: CoreNode, token: str) -> str | None:
+async def holder(node: NodeBackend, token: str) -> str | None:
     """Return the name of a valid link's holder, or None.
 
     Raises:
@@ -88,26 +87,28 @@ async def holder(node: CoreNode, token: str) -> str | None:
     if parts is None:
         return None
     key = PREFIX + parts[1]
-    if not await node.config.ahistory(key, 1):
+    if not await node.api.config.ahistory(key, 1):
         # This wait occupies no thread, so that unknown links cannot hold up the known ones during an outage.
-        await node.aquery(CONFIG, lambda tables, _: None, consistency="linearizable", deadline=absence.CONFIRM_SECONDS)
+        await node.api.aquery(
+            CONFIG, lambda tables, _: None, consistency="linearizable", deadline=absence.CONFIRM_SECONDS
+        )
     return await in_thread(_local_holder, node, key, token)
 
 
-def _local_holder(node: CoreNode, key: str, token: str) -> str | None:
+def _local_holder(node: NodeBackend, key: str, token: str) -> str | None:
     link = _read(node, key)
     if link is None or link.issued <= _revoked_until(node):
         return None
     return link.name if hmac.compare_digest(link.digest.encode(), _digest(token).encode()) else None
 
 
-def listed(node: CoreNode) -> list[dict[str, Value]]:
+def listed(node: NodeBackend) -> list[dict[str, Value]]:
     """Return the valid links, oldest first. See `Client.desk_links`."""
     return [_public(link) for link in _valid(node)]
 
 
 @draws_one_id
-def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -> dict[str, Value]:
+def withdraw(node: NodeBackend, *, link: str, reason: str = "", author: str = "") -> dict[str, Value]:
     """Withdraw the link with this id on all members. See `Client.withdraw_desk_link`."""
     _catch_up(node)
     found = next((each for each in _valid(node) if each.id == link), None)
@@ -115,60 +116,60 @@ def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -
         # Do not echo the argument, because it may be the secret link itself.
         raise Rejected("no valid link has this id", subject="link", remedy="`raftcluster web links` lists the ids")
     audit_reason = f"the help desk's link for {found.name} is withdrawn" + (f": {reason}" if reason else "")
-    node.config.delete(PREFIX + found.id, author=author, reason=audit_reason, deadline=LINK_CHANGE_SECONDS)
+    node.api.config.delete(PREFIX + found.id, author=author, reason=audit_reason, deadline=LINK_CHANGE_SECONDS)
     return _public(found)
 
 
-def withdraw_all(node: CoreNode, author: str) -> int:
+def withdraw_all(node: NodeBackend, author: str) -> int:
     """Withdraw all links, and return how many were valid.
 
     If the withdrawal fails for lack of a quorum, this node still refuses the links.
     """
     until = max([int(time.time() * 1000), _revoked_until(node), *(link.issued for link in _valid(node))])
-    internals(node).directory.write(REVOKED, str(until).encode())
+    node.directory.write(REVOKED, str(until).encode())
     _catch_up(node)
-    keys = node.config.keys(PREFIX)
+    keys = node.api.config.keys(PREFIX)
     count = len(_valid(node))
     _delete(node, keys, author, "all links of the help desk are withdrawn by web revoke")
-    (internals(node).directory.path / REVOKED).unlink(missing_ok=True)
+    (node.directory.path / REVOKED).unlink(missing_ok=True)
     return count
 
 
-def _catch_up(node: CoreNode) -> None:
+def _catch_up(node: NodeBackend) -> None:
     """Wait until this node knows the links that other members have issued."""
-    node.query(CONFIG, lambda tables, _: None, consistency="linearizable", deadline=LINK_CHANGE_SECONDS)
+    node.api.query(CONFIG, lambda tables, _: None, consistency="linearizable", deadline=LINK_CHANGE_SECONDS)
 
 
-def _remove_invalid(node: CoreNode, author: str) -> None:
+def _remove_invalid(node: NodeBackend, author: str) -> None:
     """Delete the keys of links that are no longer valid. After a failure, the next `issue` retries."""
     try:
-        ended = [key for key in node.config.keys(PREFIX) if _read(node, key) is None]
+        ended = [key for key in node.api.config.keys(PREFIX) if _read(node, key) is None]
         _delete(node, ended, author, "these links of the help desk have ended")
     except RaftclusterError as error:
         log.info("help desk: cannot remove the invalid links yet: %s", error)
 
 
-def _delete(node: CoreNode, keys: list[str], author: str, reason: str) -> None:
+def _delete(node: NodeBackend, keys: list[str], author: str, reason: str) -> None:
     for some in batched(keys, config_limits.TRANSACTION_KEYS, strict=False):
         changes = [["delete", key] for key in some]
-        node.config.transact([], changes, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
+        node.api.config.transact([], changes, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
 
 
-def _valid(node: CoreNode) -> list[DeskLink]:
-    links = [link for key in node.config.keys(PREFIX) if (link := _read(node, key))]
+def _valid(node: NodeBackend) -> list[DeskLink]:
+    links = [link for key in node.api.config.keys(PREFIX) if (link := _read(node, key))]
     return sorted(links, key=lambda link: link.issued)
 
 
-def _read(node: CoreNode, key: str) -> DeskLink | None:
+def _read(node: NodeBackend, key: str) -> DeskLink | None:
     """Return the link under this key, if there is a valid one."""
-    entry = node.config.entry(key)
+    entry = node.api.config.entry(key)
     if entry is None or entry.number != 1:
         return None
     match entry.value:
         case {"name": str(name), "expires": int(expires), "cluster": cluster, "sha256": str(digest)}:
             # `config set` can store any value here, so recheck the limits that apply when a link is issued.
             is_in_time = 0 < expires - time.time() <= (limits.WEB_CERTIFICATE_DAYS + 1) * 86_400
-            if cluster == node.cluster_id and is_in_time and name.isprintable():
+            if cluster == node.api.cluster_id and is_in_time and name.isprintable():
                 return DeskLink(key.removeprefix(PREFIX), name, expires, entry.time, entry.author, digest)
     return None
 
@@ -177,9 +178,9 @@ def _public(link: DeskLink) -> dict[str, Value]:
     return {"id": link.id, "name": link.name, "issued": link.issued, "expires": link.expires, "author": link.author}
 
 
-def _revoked_until(node: CoreNode) -> int:
+def _revoked_until(node: NodeBackend) -> int:
     try:
-        return int((internals(node).directory.path / REVOKED).read_bytes())
+        return int((node.directory.path / REVOKED).read_bytes())
     except FileNotFoundError:
         return 0
 

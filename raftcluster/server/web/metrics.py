@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.node.node import CoreNode
+from raftcluster.node.backend import NodeBackend
 from raftcluster.server import prometheus
 from raftcluster.server.metrics import read_metrics
 from raftcluster.status import NodeStatus
@@ -15,7 +15,7 @@ from raftcluster.status import NodeStatus
 CONTENT_TYPE: Final = "text/plain; version=0.0.4"
 
 
-def scrape(node: CoreNode, status: NodeStatus) -> bytes:
+def scrape(node: NodeBackend, status: NodeStatus) -> bytes:
     """Return the metrics in Prometheus's text format. May be called from any thread except the tick thread.
 
     Raises `Unavailable` if the node does not respond.

@@ -19,9 +19,8 @@ from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.extension import Route
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.reading import Reading
-from raftcluster.internal.private import internals
 from raftcluster.node.alarms.health import NodeHealth
-from raftcluster.node.node import CoreNode
+from raftcluster.node.backend import NodeBackend
 from raftcluster.server.web import desk_links, metrics, tokens
 from raftcluster.server.web.page_files import core_files, part_files
 from raftcluster.server.web.readiness import unready_reason
@@ -57,7 +56,7 @@ _ISSUED_BY: Final = {
 }
 
 
-def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]:
+def routes(node: NodeBackend, status: Callable[[], NodeStatus]) -> dict[str, Route]:
     """Return the routes of the core and the extensions by path. Raises `Rejected` for an invalid or duplicate path."""
     own = Reading(status, WEB_STATUS_SECONDS)
     scrape = Reading(lambda: metrics.scrape(node, status()), WEB_STATUS_SECONDS)
@@ -72,7 +71,7 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
             raise Unavailable(f"not {word}: {fault}")
         return f"{word}\n"
 
-    parts = {each.name: each.page_part() for each in internals(node).extensions}
+    parts = {each.name: each.page_part() for each in node.extensions}
     found = {
         **core_files(parts),
         "/live": Route(
@@ -82,7 +81,7 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
         "/metrics": Route(metrics.CONTENT_TYPE, scrape.get, (tokens.PAGE, tokens.METRICS)),
         "/overview": Route("application/json", overview.get, (tokens.PAGE,)),
     }
-    for extension in internals(node).extensions:
+    for extension in node.extensions:
         files = part_files(extension.name, parts[extension.name])
         for path, route in [*files.items(), *extension.routes().items()]:
             if path in found:
@@ -110,7 +109,7 @@ class Visitor(NamedTuple):
 class SecretReader:
     """Reads the tokens' secret on one thread at a time, since the disk may hang. Only one event loop may use it."""
 
-    def __init__(self, node: CoreNode) -> None:
+    def __init__(self, node: NodeBackend) -> None:
         self._reading = Reading(lambda: tokens.secret(node), 0)
         # Requests take turns instead of sharing a read, which may have begun before the tokens were revoked.
         self._turn = asyncio.Lock()
@@ -127,7 +126,7 @@ class SecretReader:
 class RouteHandler(RequestHandler):
     """Answers one request."""
 
-    def initialize(self, node: CoreNode, routes: Mapping[str, Route], secret: SecretReader) -> None:
+    def initialize(self, node: NodeBackend, routes: Mapping[str, Route], secret: SecretReader) -> None:
         self._node = node
         self._secret = secret
         self._routes = routes
@@ -181,7 +180,7 @@ class RouteHandler(RequestHandler):
         token = self._token()
         if token is None:
             certificate = self.request.get_ssl_certificate(binary_form=True)
-            is_member = isinstance(certificate, bytes) and internals(self._node).mesh.is_member(certificate)
+            is_member = isinstance(certificate, bytes) and self._node.mesh.is_member(certificate)
             return Visitor(tokens.PAGE if is_member else None)
         if desk_links.is_link(token):
             try:
@@ -196,10 +195,10 @@ class RouteHandler(RequestHandler):
         self.write(f"{text}\n")
 
 
-def _overview(node: CoreNode, status: NodeStatus) -> str:
-    overview = node.overview()
+def _overview(node: NodeBackend, status: NodeStatus) -> str:
+    overview = node.api.overview()
     for member in overview["members"]:
-        if member["id"] == node.id:
+        if member["id"] == node.api.id:
             member["status"] = status  # This status also has the keys that the servers add.
     # A member that is cut off from the leader may have different alarms from the rest.
     statuses = [status, *(each["status"] for each in overview["members"] if each["status"])]

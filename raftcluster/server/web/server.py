@@ -14,12 +14,11 @@ from tornado.web import Application
 from raftcluster.errors import AddressInUse
 from raftcluster.internal import limits
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.private import internals
 from raftcluster.internal.reporting.loggers import queue_foreign_loggers
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import LoopThread, repeat
 from raftcluster.internal.waiting.call_threads import in_thread
-from raftcluster.node.node import CoreNode
+from raftcluster.node.backend import NodeBackend
 from raftcluster.server.web import tokens
 from raftcluster.server.web.certificate import WebCertificate, log
 from raftcluster.server.web.routes import RouteHandler, SecretReader, routes
@@ -41,7 +40,7 @@ queue_foreign_loggers("tornado.access", "tornado.application", "tornado.general"
 class WebServer:
     """The web server of one node. Any thread may call `start` and `close`, once each."""
 
-    def __init__(self, node: CoreNode, listen: tuple[str, int], status: Callable[[], NodeStatus]) -> None:
+    def __init__(self, node: NodeBackend, listen: tuple[str, int], status: Callable[[], NodeStatus]) -> None:
         """Set up the server. `status` returns the node's status, including the keys that its servers add."""
         self._node = node
         self._listen = listen
@@ -49,9 +48,7 @@ class WebServer:
 
     def start(self) -> None:
         """Bind and serve. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
-        host = (
-            internals(self._node).facts["advertise"][0] if self._listen[0] in ("", "0.0.0.0", "::") else self._listen[0]
-        )
+        host = self._node.facts["advertise"][0] if self._listen[0] in ("", "0.0.0.0", "::") else self._listen[0]
         with ExitStack() as starting:
             listener = starting.enter_context(open_listener(self._listen))
             self.url = f"https://{sockets.text((host, sockets.bound(listener)[1]))}/"

@@ -17,13 +17,12 @@ from raftcluster.codec import Value
 from raftcluster.errors import Incomplete, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import exists
 from raftcluster.server.web import desk_links
 
 if TYPE_CHECKING:
-    from raftcluster.node.node import CoreNode
+    from raftcluster.node.backend import NodeBackend
 
 WEB_TOKEN_SECONDS: Final = 12 * 3_600
 """Default lifetime of a token, about one work shift. A metrics token does not expire by default."""
@@ -43,7 +42,12 @@ DESK: Final = "desk"
 
 @draws_one_id
 def issue(
-    node: CoreNode, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
+    node: NodeBackend,
+    *,
+    metrics: bool = False,
+    desk: str | None = None,
+    lifetime: float | None = None,
+    author: str = "",
 ) -> dict[str, Value]:
     """Return a new token and the time at which it expires. See `Client.web_token`."""
     if lifetime is None:
@@ -52,8 +56,8 @@ def issue(
         raise invalid("lifetime", lifetime, "give more than 0 seconds, and at most 10 years")
     expires = None if lifetime is None else math.ceil(time.time() + lifetime)
     if desk is not None:
-        if not node.has_mail:
-            raise without_mail(internals(node).facts["cluster"], "help desk")
+        if not node.api.has_mail:
+            raise without_mail(node.facts["cluster"], "help desk")
         if metrics:
             raise invalid("desk", desk, "a token cannot be for both metrics and the help desk: issue two")
         if not (type(desk) is str and desk.strip() and desk.isprintable() and len(desk) <= DESK_NAME_CHARACTERS):
@@ -65,10 +69,10 @@ def issue(
 
 
 @draws_one_id
-def revoke(node: CoreNode, *, author: str = "") -> dict[str, Value]:
+def revoke(node: NodeBackend, *, author: str = "") -> dict[str, Value]:
     """Revoke all tokens and links for this node's web server. See `Client.revoke_web_tokens`."""
     _renew_secret(node)
-    if not node.has_mail:
+    if not node.api.has_mail:
         return {"links": 0}
     try:
         return {"links": desk_links.withdraw_all(node, author)}
@@ -80,13 +84,13 @@ def revoke(node: CoreNode, *, author: str = "") -> dict[str, Value]:
         ) from error
 
 
-def _renew_secret(node: CoreNode) -> None:
-    internals(node).directory.write(SECRET, secrets.token_bytes(SECRET_BYTES))
+def _renew_secret(node: NodeBackend) -> None:
+    node.directory.write(SECRET, secrets.token_bytes(SECRET_BYTES))
 
 
-def secret(node: CoreNode) -> bytes:
+def secret(node: NodeBackend) -> bytes:
     """Return the node's secret, replacing it if missing or truncated. See `DataDirectory.write` for errors."""
-    file = internals(node).directory.path / SECRET
+    file = node.directory.path / SECRET
     if not exists(file) or file.stat().st_size < SECRET_BYTES:
         _renew_secret(node)
     return file.read_bytes()

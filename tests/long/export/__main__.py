@@ -21,14 +21,14 @@ import time
 from pathlib import Path
 from typing import Final
 
-from raftcluster.config.local_keys import LocalConfig
 from raftcluster.internal import limits
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
-from raftcluster.mail.maillog.api import MailLog
 from tests.e2e.daemons.rsyslog import Rsyslog
+from tests.support.builders import make_local_config, make_maillog
 from tests.support.helpers import eventually
 from tests.support.local_host import MemoryRows
+from tests.support.parts import backend_of
 
 FACTS: Final = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 VERDICT: Final = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
@@ -43,8 +43,8 @@ class Run:
 
     def __init__(self, kind: str, folder: Path) -> None:
         self.kind, self.receiver = kind, Rsyslog(folder)
-        self.local = LocalConfig(MemoryRows())
-        self.log = MailLog(folder / "maillog", self.local, FACTS)
+        self.local = make_local_config(MemoryRows())
+        self.log = make_maillog(folder / "maillog", self.local, FACTS)
         self.set(file_bytes=4 * limits.MIB, keep_bytes=2 * limits.GIB)
         if kind == "tls":
             self.set(export_ca=str(self.receiver.ca), export_certificate=str(self.receiver.node_pem))
@@ -67,7 +67,7 @@ class Run:
                 False,
                 False,
             )
-            self.log._decided(mail, VERDICT, "policy")
+            backend_of(self.log).decided(mail, VERDICT, "policy")
             if number % AHEAD == AHEAD - 1:
                 assert self.log.flush(60)
         assert self.log.flush(60)
@@ -132,7 +132,7 @@ class Run:
         return bool(told) and found == list(range(first - 1, last + 1)) and first > events + 1
 
     def close(self) -> None:
-        self.log._close()
+        backend_of(self.log).close()
         self.receiver.stop()
 
 

@@ -28,6 +28,7 @@ from raftcluster.mail.greylist.records import api as records_api
 from raftcluster.mail.quarantine.envelope import Envelope
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 from tests.support.smtp_server import SmtpServer
 from tests.support.web_client import WebClient, hold
 
@@ -157,7 +158,7 @@ def test_search_omits_mail_that_was_never_deferred(service: Service, web: WebCli
     check(service.node, "pool@example.net", "hal@example.org")
     now, triplet = int(time.time() * 1000), Triplet(b"198.51.100.0/24", b"pool@example.net", b"hal@example.org").pack()
     record = Record(now - 9000, now - 9000, now + 3_600_000, True, ((b"mx1", 0, 1),), triplet)
-    service.node.greylist.records._internals.put([[key_of(triplet), 0, record.pack()]])
+    backend_of(service.node.greylist.records).put([[key_of(triplet), 0, record.pack()]])
     assert [row["network"] for row in search_all(web, "waiting", "hal@")] == ["192.0.2.0/24"]
 
 
@@ -355,7 +356,7 @@ def test_quarantined_mail_is_listed_newest_first(service: Service, web: WebClien
     envelope.rcpt("ida@example.org", orcpt="rfc822;sales+2Bnorth@example.org")
     for hours in (-5, 0, 1.5, 30, 700, 400_000):
         ids.append(f"{int((time.time() - hours * 3600) * 1000):012x}".ljust(32, "1"))
-        service.node.quarantine._capture(envelope, bytes(32), 1, "none", "", None, ids[-1], 30)
+        backend_of(service.node.quarantine).capture(envelope, bytes(32), 1, "none", "", None, ids[-1], 30)
     rows = search_all(web, "held", "sales+north")
     assert [each["id"] for each in rows] == ids
     assert rows[0]["original"] == "sales+north@example.org"
@@ -365,9 +366,9 @@ def test_slow_search_does_not_block_greylist_checks(
     service: Service, web: WebClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     records, go, reads = service.node.greylist.records, threading.Event(), []
-    page = records._internals.page
+    page = backend_of(records).page
     monkeypatch.setattr(
-        records._internals, "page", lambda **named: (reads.append(named), go.wait(60), page(**named))[-1]
+        backend_of(records), "page", lambda **named: (reads.append(named), go.wait(60), page(**named))[-1]
     )
     monkeypatch.setattr(desk, "DESK_REQUESTS", 2)
     with ThreadPoolExecutor() as pool:

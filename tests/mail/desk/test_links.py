@@ -16,6 +16,7 @@ from raftcluster.internal.machines import absence
 from raftcluster.server.web import desk_links, tokens
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 from tests.support.web_client import WebClient
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -181,7 +182,7 @@ def test_link_is_unknown_only_if_a_quorum_confirms_it(pair: WebPair, monkeypatch
 
 def test_desk_link_that_one_node_has_signed_is_refused(pair: WebPair) -> None:
     claim = f"desk-{b'Hal'.hex()}.{2**40}"
-    signature = tokens._signature(tokens.secret(pair.services[0].node), claim)
+    signature = tokens._signature(tokens.secret(backend_of(pair.services[0].node)), claim)
     assert session_status(pair.webs[0], f"{claim}.{signature}") == 401
 
 

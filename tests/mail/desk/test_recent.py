@@ -16,6 +16,7 @@ from raftcluster.mail.maillog.backwards import END, LogPosition, blocks_before
 from raftcluster.mail.maillog.entry import MailLogEntry
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.web_client import WebClient
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -41,7 +42,10 @@ class TwoHosts(NamedTuple):
         """Wait until this moment is past both by the clock of the logs and by the cluster's time."""
 
         def clocks() -> list[float]:
-            return [1000 * time.time(), *(node.greylist._wait_states.now() for node in (self.near, self.far))]
+            return [
+                1000 * time.time(),
+                *(backend_of(node.greylist).wait_states.now() for node in (self.near, self.far)),
+            ]
 
         moment = max(clocks())
         eventually(lambda: min(clocks()) > moment + 1)

@@ -23,6 +23,7 @@ from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes", "tools")]
 
@@ -88,7 +89,7 @@ def test_put_writes_the_file_on_every_host(site: SharingNodes) -> None:
     assert "r.table was not written on mx2" in failed.stderr
     assert site.indexes() == [ANN + BEN, ANN + BEN, BEN]
     assert "r.table cannot be written" in site.out("files", "list")
-    assert "r.table cannot be written" in site.cluster[2].config._alarms()["config"]
+    assert "r.table cannot be written" in backend_of(site.cluster[2].config).alarms()["config"]
     eventually(lambda: "r.table cannot be written" in site.out("config", "applied"))
     obstacle.unlink()
 
@@ -317,7 +318,7 @@ def test_host_is_unhealthy_when_folder_access_hangs(site: SharingNodes, monkeypa
         site.cluster[0].files.put("r.txt", ANN)
         eventually(lambda: f"a write to {site.folder / 'mx0'} has not finished" in health().summary)
         assert health().level == "warning"
-        assert site.cluster[0].config._alarms() == {}
+        assert backend_of(site.cluster[0].config).alarms() == {}
     finally:
         thawed.set()
     eventually(lambda: "files-late" not in site.cluster[0].status()["alarms"])

@@ -28,7 +28,9 @@ from raftcluster.mail.greylist.machine.settings import (
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.stages import verdicts
 from raftcluster.mail.greylist.verdict import Verdict
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 
 DELAY, WINDOW, LIFE = waits_of(Settings())
 MAIL_FIELDS = ("192.0.2.7", None, "a@example.net", "b@example.org", None, False, False)
@@ -42,7 +44,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def greylist(host: LocalHost) -> Greylist:
-    return Greylist(host)
+    return make_greylist(host)
 
 
 def ask(greylist: Greylist, how: str, **mail: Any) -> Verdict:
@@ -153,7 +155,7 @@ def test_header_cache_is_bounded(host: LocalHost, greylist: Greylist, monkeypatc
         greylist.check(**mail)
         host.now += DELAY
         assert greylist.check(**mail, instance=f"i{number}").header is not None
-    assert len(greylist._decider.verdicts._headers) == 10
+    assert len(backend_of(greylist).decider.verdicts._headers) == 10
 
 
 def test_header_text_is_configurable(host: LocalHost, greylist: Greylist) -> None:
@@ -229,7 +231,7 @@ def test_check_returns_a_degraded_verdict_when_the_node_hangs(
 
 def test_blocking_check_on_the_raft_thread_is_rejected(host: LocalHost) -> None:
     with pytest.raises(Rejected, match="must not wait"):
-        Greylist(host, is_tick_thread=lambda: True).check(**MAIL)
+        make_greylist(host, is_tick_thread=lambda: True).check(**MAIL)
     assert host.proposals == 0
 
 
@@ -241,7 +243,7 @@ def test_number_of_triplets_tracked_during_an_outage_is_limited(
     for number in range(50):
         greylist.check(**{**MAIL, "recipient": f"b{number}x@example.org"})
     assert greylist.explain(MAIL["client"], MAIL["sender"], "b49x@example.org")["degraded_here"] == 1
-    assert len(greylist._degraded._by_triplet) == 10
+    assert len(backend_of(greylist).degraded._by_triplet) == 10
 
 
 # --- `ack = early`, of earlier versions
@@ -276,7 +278,7 @@ def test_check_command_from_an_older_version_counts_as_a_deferral(host: LocalHos
 
 @CHECK_METHODS
 def test_check_uses_settings_changed_by_another_node(host: LocalHost, how: str) -> None:
-    here, there = Greylist(host), Greylist(host)
+    here, there = make_greylist(host), make_greylist(host)
     ask(here, how, **MAIL)
     there.configure({"network4": 32, "delay": 300})
     neighbour = ask(here, how, **{**MAIL, "client": "192.0.2.8"})
@@ -284,11 +286,11 @@ def test_check_uses_settings_changed_by_another_node(host: LocalHost, how: str) 
     proposals = host.proposals
     ask(here, how, **{**MAIL, "client": "192.0.2.8"})
     assert host.proposals == proposals + 1, "the new ones are known now"
-    assert here._known_settings.delay == 300
+    assert backend_of(here).known_settings.delay == 300
 
 
 def test_repeated_check_is_idempotent_across_a_settings_change(host: LocalHost) -> None:
-    here, there = Greylist(host), Greylist(host)
+    here, there = make_greylist(host), make_greylist(host)
     here.check(**MAIL)
     host.now += DELAY
     first = here.check(**MAIL, instance="4711.1")
@@ -302,7 +304,7 @@ def test_repeated_check_is_idempotent_across_a_settings_change(host: LocalHost) 
 
 
 def test_settings_can_be_read_and_changed(greylist: Greylist) -> None:
-    assert greylist.settings() == greylist._known_settings == Settings()
+    assert greylist.settings() == backend_of(greylist).known_settings == Settings()
     assert greylist.settings_revision() == 0
     assert greylist.configure({"delay": 240}, author="me", reason="slow", expect_revision=0) == 1
     assert greylist.settings(consistency="linearizable") == Settings(delay=240)
@@ -314,7 +316,7 @@ def test_settings_can_be_read_and_changed(greylist: Greylist) -> None:
 
 
 def test_short_delay_can_be_set_at_any_time_with_a_warning(host: LocalHost, caplog: pytest.LogCaptureFixture) -> None:
-    greylist = Greylist(host)
+    greylist = make_greylist(host)
     greylist.configure({"delay": 5})
     assert greylist.settings().warnings() == [SHORT_DELAY] == caplog.messages
     greylist.configure({"delay": None, "lab": False})

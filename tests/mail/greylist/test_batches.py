@@ -17,9 +17,10 @@ from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.local.decisions import GROUP
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings, waits_of
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
-from tests.support.parts import closing_part
+from tests.support.parts import backend_of, closing_part
 
 DELAY = waits_of(Settings()).delay
 Check = Callable[[Greylist, Any], list[Verdict]]
@@ -51,7 +52,7 @@ def host() -> BatchHost:
 
 @pytest.fixture
 def greylist(host: BatchHost) -> Greylist:
-    return Greylist(host)
+    return make_greylist(host)
 
 
 @pytest.fixture(params=["check_many", "acheck_many"])
@@ -75,7 +76,7 @@ def counted(greylist: Greylist) -> int:
 
 def test_verdicts_are_returned_in_input_order(host: BatchHost, check: Check) -> None:
     logged: list[tuple[Mail, Verdict, str]] = []
-    greylist = Greylist(host, on_decided=lambda *each: logged.append(each))
+    greylist = make_greylist(host, on_decided=lambda *each: logged.append(each))
     greylist.lists.add("allow", "client", "198.51.100.0/24")
     greylist.lists.add("greylist", "sender", "listed@example.net")
     check(greylist, [mail("old"), mail("old", client="2001:db8::1")])
@@ -149,12 +150,12 @@ def test_batch_error_gives_the_index_of_the_invalid_mail(
 
 @pytest.mark.parametrize("bad", [each for each, _ in BAD] + [mail("x", client=None), mail("x", client_name=5)])
 def test_batch_error_identifies_the_invalid_mail_when_dns_is_enabled(host: BatchHost, bad: Any) -> None:
-    greylist = Greylist(host, nameservers=Nameservers.of("127.0.0.1"))  # No mail is checked, so it is never asked.
+    greylist = make_greylist(host, nameservers=Nameservers.of("127.0.0.1"))  # No mail is checked, so it is never asked.
     try:
         with pytest.raises(Rejected, match=r"^mails\[0\]: "):
             greylist.check_many([bad])
     finally:
-        greylist._close()
+        backend_of(greylist).close()
 
 
 def test_passing_a_single_mail_instead_of_a_list_is_an_error(greylist: Greylist, check: Check) -> None:
@@ -165,7 +166,7 @@ def test_passing_a_single_mail_instead_of_a_list_is_an_error(greylist: Greylist,
 def test_submit_many_reports_one_result_per_mail_even_if_some_are_invalid(host: BatchHost) -> None:
     logged: list[Mail] = []
     answers: list[tuple[int, Any]] = []
-    greylist = Greylist(host, on_decided=lambda mail, *_: logged.append(mail))
+    greylist = make_greylist(host, on_decided=lambda mail, *_: logged.append(mail))
     mails: list[Any] = [mail("a"), *(each for each, _ in BAD), mail("b", authenticated=True)]
     greylist.submit_many(lambda *part: answers.extend(zip(*part, strict=True)), mails)
     found = [(at, each.subject if isinstance(each, Rejected) else each.reason) for at, each in answers]
@@ -185,7 +186,7 @@ def test_batch_check_uses_the_fallback_action_during_an_outage(
 
 
 def test_delay_does_not_restart_when_an_outage_ends(host: BatchHost) -> None:
-    greylist = Greylist(host, MemoryRows())
+    greylist = make_greylist(host, MemoryRows())
     try:
         greylist.configure({"on_unavailable": "local"})
         host.failure = Unavailable("no quorum")
@@ -196,7 +197,7 @@ def test_delay_does_not_restart_when_an_outage_ends(host: BatchHost) -> None:
         host.failure = None
         assert reasons(greylist.check_many([mail("b"), mail("a")], deadline=60)) == ["new", "waited"]
     finally:
-        greylist._close()
+        backend_of(greylist).close()
 
 
 def test_every_mail_gets_a_verdict_when_the_node_hangs(
@@ -210,7 +211,7 @@ def test_every_mail_gets_a_verdict_when_the_node_hangs(
 
 
 def test_settings_change_takes_effect_in_the_middle_of_a_batch(host: BatchHost, greylist: Greylist) -> None:
-    host.between = lambda at: at or Greylist(host).configure({"delay": 600})
+    host.between = lambda at: at or make_greylist(host).configure({"delay": 600})
     verdicts = greylist.check_many([mail(name, instance=name) for name in "abc"])
     assert [(each.reason, each.seconds_left) for each in verdicts] == [("new", 180), ("new", 600), ("new", 600)]
     assert counted(greylist) == 3
@@ -220,7 +221,7 @@ def test_checks_submitted_in_one_loop_iteration_share_a_batch(host: BatchHost, m
     monkeypatch.setattr("raftcluster.mail.greylist.stages.collector.STEP_SECONDS", 1e12)
     soon: list[Callable[[], None]] = []
     answers: list[str] = []
-    greylist = Greylist(host, call_soon=soon.append)
+    greylist = make_greylist(host, call_soon=soon.append)
 
     def on_verdict(verdict: Verdict | None, _: object) -> None:
         assert verdict is not None
@@ -257,7 +258,7 @@ def test_system_exit_in_a_synchronous_callback_reaches_the_caller(greylist: Grey
 
 def test_large_batch_completes_when_replication_is_disabled(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.local.decisions.WAITING_MAX", 1)
-    with closing_part(Greylist(host, MemoryRows())) as greylist:
+    with closing_part(make_greylist(host, MemoryRows())) as greylist:
         greylist.configure({"replicate": False})
         verdicts = greylist.check_many([mail(f"s{number}x") for number in range(3 * GROUP)], deadline=60)
     assert set(reasons(verdicts)) == {"new"}
@@ -273,8 +274,8 @@ def test_batch_is_processed_in_input_order(host: BatchHost, greylist: Greylist) 
 
 def test_batch_honors_an_exemption_configured_on_another_node(host: BatchHost, greylist: Greylist) -> None:
     assert reasons(greylist.check_many([mail("a")])) == ["new"]
-    Greylist(host).configure({"recipients": "opted-in"})
-    eventually(lambda: greylist._settings.due)
+    make_greylist(host).configure({"recipients": "opted-in"})
+    eventually(lambda: backend_of(greylist).settings.due)
     assert reasons(greylist.check_many([mail("b")])) == ["not-opted-in"]
 
 

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from raftcluster.errors import Unavailable
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine import clients
 from raftcluster.mail.greylist.machine.clients import (
@@ -25,6 +26,7 @@ from raftcluster.mail.greylist.machine.expiry import EXPIRY
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.stages import allowed_clients
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
 
 DELAY, _, LIFE = waits_of(Settings())
@@ -40,7 +42,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> LocalHost:
 
 @pytest.fixture
 def greylist(host: LocalHost) -> Greylist:
-    return Greylist(host)
+    return make_greylist(host)
 
 
 def mail(number: int, client: str = "192.0.2.7") -> dict[str, Any]:
@@ -193,7 +195,7 @@ def test_privacy_mode_does_not_store_the_addresses_of_allowed_clients(host: Loca
 
 
 def test_auto_allowed_client_is_accepted_by_other_nodes_until_it_expires(host: LocalHost, greylist: Greylist) -> None:
-    other = Greylist(host)
+    other = make_greylist(host)
     assert other.check(**mail(50, "198.51.100.1")).reason == "new"
     accumulate_passes(greylist, host, 5)
     other.check(**mail(51, "198.51.100.1"))
@@ -222,14 +224,14 @@ def test_allowed_client_cache_survives_a_failed_refresh(
 def test_restarted_node_loads_allowed_clients_before_its_first_check(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     host.machines["greylist"] = GreylistMachine()
-    assert Greylist(host).check(**mail(100)).reason == "client"
+    assert make_greylist(host).check(**mail(100)).reason == "client"
 
 
 def test_large_client_allowlist_is_loaded_completely(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     tables = host.tables["greylist"]
     for number in range(2_500):
         assert clients.count(tables, client_key(b"%d" % number), b"%d" % number, host.now, LIFE, 1) is not None
-    fresh = allowed_clients.AllowedClients(host, "greylist")
+    fresh = allowed_clients.AllowedClients(host, "greylist", BriefReads(lambda work: work()))
     fresh.refresh()
     assert all(fresh.allow(b"%d" % number) for number in range(2_500))
     assert not fresh.allow(b"2500")

@@ -46,10 +46,11 @@ from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.stage3_decide import Decider
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 from tests.support.name_server import NameServer
-from tests.support.parts import closing_part
+from tests.support.parts import backend_of, closing_part
 
 DELAY = waits_of(Settings()).delay
 MAIL: dict[str, Any] = {
@@ -79,7 +80,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def greylist(host: LocalHost, server: NameServer) -> Iterator[Greylist]:
-    with closing_part(Greylist(host, MemoryRows(), nameservers=Nameservers.of(server.address))) as greylist:
+    with closing_part(make_greylist(host, MemoryRows(), nameservers=Nameservers.of(server.address))) as greylist:
         yield greylist
 
 
@@ -549,7 +550,7 @@ def test_broken_block_list_raises_an_alarm_until_it_recovers(
         server.codes[zone] = dns.rcode.SERVFAIL
     greylist.configure({"clients": "suspicious", "dnsbl": f"good.example, {zone}"})
     assert reason(greylist) == "unsuspicious"
-    text = eventually(lambda: greylist._alarms().get("dnsbl"))
+    text = eventually(lambda: backend_of(greylist).alarms().get("dnsbl"))
     assert re.match(rf"the block list \*\*\*.bl.example {words}", text)
     assert "good" not in text
     assert text in greylist.explain(**MAIL)["text"]
@@ -558,7 +559,7 @@ def test_broken_block_list_raises_an_alarm_until_it_recovers(
         server.add(f"{entry}.{zone}", "A", answer)
     later = time.monotonic
     monkeypatch.setattr(time, "monotonic", lambda: later() + greylist_limits.DNSBL_TEST_SECONDS)
-    eventually(lambda: not greylist._alarms())
+    eventually(lambda: not backend_of(greylist).alarms())
 
 
 @pytest.mark.parametrize("fault", ["dead", "lists everyone"])
@@ -569,7 +570,7 @@ def test_broken_block_list_is_skipped_until_it_recovers(server: NameServer, grey
     if fault == "dead":
         server.codes["bad.example"] = dns.rcode.SERVFAIL
     greylist.configure({"clients": "suspicious", "dnsbl": "bad.example, good.example"})
-    eventually(lambda: "bad.example" in greylist._alarms().get("dnsbl", ""))
+    eventually(lambda: "bad.example" in backend_of(greylist).alarms().get("dnsbl", ""))
     assert reason(greylist) == "unsuspicious"
     assert reason(greylist, client="192.0.2.9", sender="c@c.example") == "new"
     assert not [name for name in server.asked if name.endswith("2.0.192.bad.example")]
@@ -577,7 +578,7 @@ def test_broken_block_list_is_skipped_until_it_recovers(server: NameServer, grey
     server.add("1.0.0.127.bad.example", "A", "127.0.0.1")
     server.codes.clear()
     eventually(lambda: greylist.check(**MAIL, deadline=60).action == "defer")
-    assert greylist._alarms() == {}
+    assert backend_of(greylist).alarms() == {}
 
 
 @pytest.mark.parametrize("flaw", ["lists it", "refuses to answer"])
@@ -598,9 +599,9 @@ def test_dnsbl_is_used_even_if_it_fails_the_localhost_test(server: NameServer, f
 @pytest.mark.usefixtures("resolv_conf")
 def test_private_dnsbl_is_used_even_if_it_lacks_the_standard_test_record(server: NameServer, host: LocalHost) -> None:
     server.add("4.3.2.1.rbl.internal", "A", "127.0.0.2")
-    with closing_part(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
+    with closing_part(make_greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         greylist.configure({"clients": "suspicious", "dnsbl": "rbl.internal"})
-        assert "lacks the test entry" in eventually(lambda: greylist._alarms().get("dnsbl"))
+        assert "lacks the test entry" in eventually(lambda: backend_of(greylist).alarms().get("dnsbl"))
         assert reason(greylist, client="1.2.3.4") == "new"
 
 
@@ -779,13 +780,13 @@ def test_checks_stop_waiting_for_an_unresponsive_name_server(
     monkeypatch.setattr(greylist_limits, "DNS_WAIT_SECONDS", 0.02)
     mails = [MAIL, MAIL | {"sender": "a@partner.example"}, MAIL | {"client_name": "unknown"}]
     assert [greylist.check(**mail).reason for mail in mails] == ["unsuspicious", "allowed", "new"]
-    assert server.address.replace(":", " port ") in eventually(lambda: greylist._alarms().get("dns"))
+    assert server.address.replace(":", " port ") in eventually(lambda: backend_of(greylist).alarms().get("dns"))
     monkeypatch.setattr(greylist_limits, "DNS_WAIT_SECONDS", 60.0)
     verdicts: SimpleQueue[Any] = SimpleQueue()
     greylist.submit(lambda verdict, _: verdicts.put(verdict), **MAIL, deadline=120)
     assert verdicts.get(timeout=30).reason == "unsuspicious"
     server.awake.set()
-    eventually(lambda: greylist.check(**MAIL).action == "defer" and "dns" not in greylist._alarms())
+    eventually(lambda: greylist.check(**MAIL).action == "defer" and "dns" not in backend_of(greylist).alarms())
 
 
 def test_flood_of_slow_domains_does_not_bypass_spf(server: NameServer, greylist: Greylist) -> None:
@@ -806,7 +807,7 @@ def test_close_completes_checks_that_are_waiting_for_dns(server: NameServer, gre
             lambda verdict, _: verdicts.append(verdict), **MAIL | {"recipient": f"{number}@example.org"}, deadline=120
         )
     assert len(verdicts) == 1, "the one beyond the limit"
-    greylist._close()
+    backend_of(greylist).close()
     assert [each.reason for each in verdicts] == ["new"] * (service.DNS_LOOKUPS + 1)
 
 
@@ -846,12 +847,12 @@ def test_dead_primary_name_server_is_skipped_and_logged(
         if fault == "mute":
             monkeypatch.setattr(dns_probes, "exchange", probe_briefly)
         nameservers = Nameservers.of([first.address, server.address])
-        greylist = stack.enter_context(closing_part(Greylist(host, nameservers=nameservers)))
+        greylist = stack.enter_context(closing_part(make_greylist(host, nameservers=nameservers)))
         assert is_forgery_found("a.example")
         eventually(lambda: first.address.replace(":", " port ") in caplog.text)
         assert is_forgery_found("b.example")
         assert "b.example" not in first.asked
-        assert greylist._alarms() == {}
+        assert backend_of(greylist).alarms() == {}
 
 
 @pytest.fixture
@@ -901,7 +902,7 @@ def test_primary_name_server_is_used_again_after_it_recovers(
 def test_non_recursive_name_server_raises_an_alarm(server: NameServer, greylist: Greylist) -> None:
     server.only_refers = True
     assert greylist.explain("192.0.2.7", "a@shop.example", "b@example.org")["spf"] == "temperror"
-    eventually(lambda: "dns" in greylist._alarms())
+    eventually(lambda: "dns" in backend_of(greylist).alarms())
 
 
 @pytest.mark.parametrize(
@@ -948,7 +949,7 @@ def test_dns_failures_for_sender_domains_raise_no_alarm(
 ) -> None:
     def probes() -> int:
         assert greylist.check(**MAIL | {"sender": f"a@{len(server.asked)}.broken.example"}, deadline=0.02).reason
-        assert greylist._alarms() == {}
+        assert backend_of(greylist).alarms() == {}
         return sum(each.startswith("_probe") for each in server.asked)
 
     server.codes["broken.example"] = code
@@ -958,20 +959,20 @@ def test_dns_failures_for_sender_domains_raise_no_alarm(
 def test_resolver_that_fails_for_every_name_raises_an_alarm(server: NameServer, greylist: Greylist) -> None:
     server.codes[""] = dns.rcode.SERVFAIL
     assert reason(greylist) == "new"
-    eventually(lambda: "dns" in greylist._alarms())
+    eventually(lambda: "dns" in backend_of(greylist).alarms())
     assert "without SPF" in greylist.explain(**MAIL)["text"]
     greylist.configure({"spf": "off"})
-    assert greylist._alarms() == {}
+    assert backend_of(greylist).alarms() == {}
 
 
 @pytest.mark.parametrize("changes", [{"dnsbl": "a.example"}, {"spf": "exempt"}])
 def test_alarm_is_raised_when_settings_need_dns_but_there_is_no_name_server(
     host: LocalHost, changes: dict[str, str]
 ) -> None:
-    greylist = Greylist(host)
-    assert greylist._alarms() == {}
+    greylist = make_greylist(host)
+    assert backend_of(greylist).alarms() == {}
     greylist.configure(changes)
-    assert next(iter(changes)) in greylist._alarms()["dns"]
+    assert next(iter(changes)) in backend_of(greylist).alarms()["dns"]
 
 
 def test_lost_dns_query_is_resent_before_the_check_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -1001,7 +1002,7 @@ def test_resolver_defaults_to_localhost_without_a_nameserver_line(
     else:
         resolv_conf.write_text(text)
     server.spf("shop.com", "-all")
-    with closing_part(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
+    with closing_part(make_greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         assert greylist.explain("1.2.3.4", "a@shop.com", "b@example.org")["spf"] == "fail"
 
 
@@ -1011,20 +1012,20 @@ def test_resolv_conf_is_reloaded_when_it_changes(server: NameServer, host: Local
     server.spf("two.shop.com", "-all")
     with (
         NameServer(system.DNS_PORT, "127.0.0.9") as broken,
-        closing_part(Greylist(host, nameservers=Nameservers.of("system"))) as greylist,
+        closing_part(make_greylist(host, nameservers=Nameservers.of("system"))) as greylist,
     ):
         broken.codes[""] = dns.rcode.SERVFAIL
         assert greylist.explain("1.2.3.4", "a@one.shop.com", "b@example.org")["spf"] == "temperror"
-        assert "127.0.0.9 port" in eventually(lambda: greylist._alarms().get("dns"))
+        assert "127.0.0.9 port" in eventually(lambda: backend_of(greylist).alarms().get("dns"))
         resolv_conf.write_text(text)
-        eventually(lambda: not greylist._alarms())
+        eventually(lambda: not backend_of(greylist).alarms())
         assert greylist.explain("1.2.3.4", "a@two.shop.com", "b@example.org")["spf"] == "fail"
 
 
 @pytest.mark.usefixtures("resolv_conf")
 def test_system_resolver_is_not_queried_for_reserved_names_or_addresses(server: NameServer, host: LocalHost) -> None:
     server.spf("gmx.com", "include:example.org -all")
-    with closing_part(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
+    with closing_part(make_greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         for client in ("192.0.2.7", "10.0.0.1", "127.0.0.1", "::1", "2001:db8::1", "::ffff:10.0.0.1", "100.64.0.1"):
             greylist.check(client=client, sender="a@gmx.com", recipient="b@example.org", deadline=60)
         for domain in (

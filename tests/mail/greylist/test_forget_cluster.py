@@ -8,6 +8,7 @@ from raftcluster import Mail, testing
 from raftcluster.mail.greylist.machine import tombstones
 from raftcluster.mail.greylist.records import api as records_api
 from raftcluster.mail.greylist.records import idle_expiry
+from tests.support.builders import HealthyTickHost
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
@@ -83,7 +84,7 @@ def test_deadline_is_not_reset_between_deletion_steps(tmp_path):
         node = cluster.nodes[cluster.leader()]
         node.greylist.check_many(MAILS[:50])
         deadlines = []
-        records = records_api.Records(node, wait_for_peers=deadlines.append)
+        records = records_api.Records(records_api.RecordRows(HealthyTickHost(node, wait_for_peers=deadlines.append)))
         assert records.forget(recipient="b@example.org", deadline=100)["forgotten"] == 50
         assert 100 > deadlines[0] > deadlines[-1]
 

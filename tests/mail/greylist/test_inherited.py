@@ -14,7 +14,6 @@ import pytest
 
 import raftcluster
 from raftcluster.errors import Unavailable
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme
 from raftcluster.mail.greylist.inherited.records import INHERITED_LOOK_UPS
 from raftcluster.mail.greylist.lists.machine import ListsMachine
@@ -25,8 +24,10 @@ from raftcluster.mail.greylist.stages import overdue
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_greylist
 from tests.support.helpers import SEED, eventually, free_ports
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -47,7 +48,7 @@ def test_mail_from_a_domain_imported_from_sqlgrey_is_accepted(tmp_path: Path, re
         greylist.configure({"replicate": replicate, "on_unavailable": "defer"})
         assert greylist.check(sender="a@example.net", **mail).reason == "new"
         assert raftcluster.move_in(greylist, "sqlgrey", dump, config=config)["skipped"] == []
-        server = PolicyServer(greylist, "inet:127.0.0.1:0", deadline=30)
+        server = PolicyServer(backend_of(greylist), "inet:127.0.0.1:0", deadline=30)
         server.start()
         try:
             with PolicyClient(server.address) as postfix:
@@ -75,7 +76,7 @@ def test_imported_records_are_looked_up_in_chunks() -> None:
         turns.append(len(answered))
         soon.pop()()
 
-    greylist = Greylist(host, call_soon=call_soon)
+    greylist = make_greylist(host, call_soon=call_soon)
     greylist.configure({"inherited": "sqlgrey/24/64/9999999999"})
     size = INHERITED_LOOK_UPS * 3 // 4
     for first in range(0, 6 * size, size):
@@ -92,7 +93,7 @@ def test_imported_records_are_looked_up_in_chunks() -> None:
 def test_imported_records_are_ignored_after_their_cutoff_date() -> None:
     soon: list[Callable[[], None]] = []
     host = LocalHost([GreylistMachine(), ListsMachine()])
-    greylist = Greylist(host, call_soon=soon.append)
+    greylist = make_greylist(host, call_soon=soon.append)
     greylist.configure({"inherited": f"sqlgrey/24/64/{host.now // 1000}"})
     answered: list[int] = []
     mails = [Mail("192.0.2.7", None, "a@example.net", "b@example.org")]
@@ -105,7 +106,7 @@ def test_imported_records_are_ignored_after_their_cutoff_date() -> None:
 
 def test_imported_sender_is_treated_as_new_after_the_migration_period() -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
-    greylist = Greylist(host)
+    greylist = make_greylist(host)
     mail = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
     greylist.configure({"inherited": f"sqlgrey/24/64/{host.now // 1000 + 60}"})
     key, _ = KeyScheme("sqlgrey", 24, 64).keys(**mail)
@@ -174,7 +175,7 @@ def test_inherited_records_are_found_while_other_checks_take_all_room(
     mails = [Mail("192.0.2.7", None, "a@example.com", f"{each}@example.org") for each in range(LIST_IN_FLIGHT)]
     mails.append(Mail("192.0.2.7", None, "a@example.net", "b@example.org"))
     monkeypatch.setattr("raftcluster.internal.throttling.deadline_queue.MAX_IN_FLIGHT", 0)
-    monkeypatch.setattr("raftcluster.mail.greylist.api.AMPLE_SECONDS", 600)
+    monkeypatch.setattr("raftcluster.mail.greylist.backend.AMPLE_SECONDS", 600)
     with ThreadPoolExecutor() as pool, Cluster(1, replay=False) as cluster:
         greylist = cluster[0].greylist
         greylist.configure({"on_unavailable": "defer"})

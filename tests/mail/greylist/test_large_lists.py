@@ -19,6 +19,7 @@ import re2
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.testing import Cluster
 from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -76,7 +77,7 @@ def test_compiling_a_large_list_does_not_block_checks(tmp_path: Path) -> None:
             assert hangs.wait(PATIENCE_SECONDS)
             for caller in (node, worker):
                 assert [reason(caller, name) for name in ("mail1.first7.com", "other.example")] == ["allowed", "new"]
-            with closing(PolicyServer(node.greylist, "inet:127.0.0.1:0", deadline=60)) as server:
+            with closing(PolicyServer(backend_of(node.greylist), "inet:127.0.0.1:0", deadline=60)) as server:
                 server.start()
                 with PolicyClient(server.address) as postfix:
                     assert postfix.ask().startswith("DEFER_IF_PERMIT 4.2.0")
@@ -107,7 +108,7 @@ def test_arbiter_does_not_index_allowlists_at_startup(tmp_path: Path) -> None:
         cluster[0].greylist.lists.load(firms(tmp_path, "first"))
         cluster.stop(0)
         arbiter = cluster.start(0, arbiter=True)
-        assert arbiter.greylist._indexer.due
+        assert backend_of(arbiter.greylist).indexer.due
         assert reason(arbiter, "mail1.first7.com", deadline=PATIENCE_SECONDS) == "allowed"
 
 

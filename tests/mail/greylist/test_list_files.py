@@ -22,7 +22,9 @@ from raftcluster.mail.greylist.lists.file_syntax import ABOUT, parse
 from raftcluster.mail.greylist.lists.machine import FEATURE, ListsMachine
 from raftcluster.mail.greylist.lists.networks import by_prefix, is_plain_network
 from raftcluster.mail.greylist.lists.patterns import to_pattern
+from tests.support.builders import make_lists
 from tests.support.local_host import LocalHost, LocalTables
+from tests.support.parts import backend_of
 
 VALID_LINES = [
     ("client", "  Example.ORG.  # slow", "allow client-name example.org slow"),
@@ -74,7 +76,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def lists(host: LocalHost) -> GreylistLists:
-    return GreylistLists(host)
+    return make_lists(host)
 
 
 @pytest.fixture
@@ -268,7 +270,7 @@ def test_syncing_from_an_invalid_file_removes_no_entries(lists: GreylistLists, f
 @pytest.mark.slow
 def test_import_of_100000_entries_is_atomic(host: LocalHost, lists: GreylistLists, file: Path) -> None:
     lists.load(file)
-    other, seen = GreylistLists(host), []
+    other, seen = make_lists(host), []
     host.on_apply("lists", lambda _: seen.append(allowed(other)))
     file.write_text("\n".join(["c.example", *(f"host{n}.example" for n in range(99_998)), "d.example"]))
     assert lists.load(file, sync=True)["added"] == 100_000
@@ -293,10 +295,10 @@ def test_interrupted_import_changes_nothing_and_is_cleaned_up(
 
 
 def test_second_concurrent_import_is_rejected(lists: GreylistLists, file: Path) -> None:
-    lists._internals.put_part(32 * "a", 0, ["allow", "client", ["*"], [""]])
+    backend_of(lists).put_part(32 * "a", 0, ["allow", "client", ["*"], [""]])
     lists.load(file)
     with pytest.raises(Rejected, match="changed meanwhile"):
-        lists._internals.put_file(file.name, "", 32 * "a", [["added", [["allow", "client", "*", ""]], 1]])
+        backend_of(lists).put_file(file.name, "", 32 * "a", [["added", [["allow", "client", "*", ""]], 1]])
     assert allowed(lists) == "ab"
 
 
@@ -310,11 +312,11 @@ def test_total_number_of_imported_entries_is_limited(
 
 
 def test_malformed_patterns_from_a_faulty_member_match_nothing(lists: GreylistLists) -> None:
-    lists._internals.put_part(
+    backend_of(lists).put_part(
         32 * "a", 0, ["allow", "client", ["", "1.2.3.4/99", "1.2.3.4/-1", ":/x", "x/8", "\0:/8"], 6 * [""]]
     )
-    lists._internals.put_part(32 * "a", 1, ["allow", "client-name", ["", "/(/", "a.example"], 3 * [""]])
-    lists._internals.put_file("f", "", 32 * "a", [["added", [4 * [""]], 7]])
+    backend_of(lists).put_part(32 * "a", 1, ["allow", "client-name", ["", "/(/", "a.example"], 3 * [""]])
+    backend_of(lists).put_file("f", "", 32 * "a", [["added", [4 * [""]], 7]])
     assert allowed(lists) == "a"
 
 
@@ -323,8 +325,8 @@ def test_extended_patterns_require_their_feature_flag() -> None:
     machine.gate = FeatureGate(cluster, machine.features)
     host = LocalHost([machine])
     with pytest.raises(Rejected, match="has an empty label"):
-        GreylistLists(host).add("opt-out", "recipient", "postmaster@")
-    lists = GreylistLists(host)
+        make_lists(host).add("opt-out", "recipient", "postmaster@")
+    lists = make_lists(host)
     lists.add("allow", "sender-domain", "bücher.example")
     cluster.put("facts", b"enabled", codec.pack([FEATURE]))
     assert lists.add("opt-out", "recipient", "postmaster@") == 2

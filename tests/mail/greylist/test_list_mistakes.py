@@ -6,10 +6,11 @@ import pytest
 
 from raftcluster import list_warning
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.file_syntax import parse
 from raftcluster.mail.greylist.lists.machine import ListsMachine
+from tests.support.builders import make_lists
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 
 MISSPELLED = [
     ("bounce-*@news.example", "bounce-abc@news.example"),
@@ -38,7 +39,7 @@ def rule_for(lists, kind, address):
 @pytest.mark.parametrize("kind", ["sender", "recipient"])
 @pytest.mark.parametrize(("written", "meant"), MISSPELLED)
 def test_refusal_names_a_spelling_that_matches(host, kind, written, meant):
-    lists = GreylistLists(host)
+    lists = make_lists(host)
     with pytest.raises(Rejected, match="matches no ordinary mail") as caught:
         lists.add("allow", kind, written)
     right = caught.value.remedy.split()[-1]
@@ -66,7 +67,7 @@ def test_refusal_names_a_spelling_that_matches(host, kind, written, meant):
 )
 def test_pattern_with_a_foreign_character_is_refused(host, kind, written):
     with pytest.raises(Rejected, match="matches no ordinary mail"):
-        GreylistLists(host).add("allow", kind, written)
+        make_lists(host).add("allow", kind, written)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +84,7 @@ def test_pattern_with_a_foreign_character_is_refused(host, kind, written):
     ],
 )
 def test_unusual_but_valid_sender_is_accepted(host, address):
-    lists = GreylistLists(host)
+    lists = make_lists(host)
     lists.add("allow", "sender", address)
     assert rule_for(lists, "sender", address) == "allowed"
     (entry,) = lists.show()["entries"]
@@ -96,7 +97,7 @@ def test_unusual_but_valid_sender_is_accepted(host, address):
 )
 def test_network_with_placeholders_is_refused_with_its_spelling(host, written, network):
     with pytest.raises(Rejected, match=f"write the client {network}"):
-        GreylistLists(host).add("allow", "client-name", written)
+        make_lists(host).add("allow", "client-name", written)
     entries, (skipped,) = parse(written, "client", "allow")
     assert not entries
     assert network in skipped.why
@@ -116,7 +117,7 @@ def test_network_with_placeholders_is_refused_with_its_spelling(host, written, n
     ],
 )
 def test_entry_matches_the_address_as_postfix_sends_it(host, tmp_path, kind, is_imported, written, sent):
-    lists = GreylistLists(host)
+    lists = make_lists(host)
     if is_imported:
         (tmp_path / "list").write_text(f"{written} OK", "utf-8")
         lists.load(tmp_path / "list", about=kind, effect="allow")
@@ -130,14 +131,14 @@ def test_entry_matches_the_address_as_postfix_sends_it(host, tmp_path, kind, is_
 
 def test_local_part_with_a_space_is_refused_with_its_quotes(host):
     with pytest.raises(Rejected, match=r'"odd user"@example\.test'):
-        GreylistLists(host).add("opt-out", "recipient", "odd user@example.test")
+        make_lists(host).add("opt-out", "recipient", "odd user@example.test")
 
 
 def test_stored_mistake_has_a_warning_and_can_be_removed(host):
-    lists = GreylistLists(host)
+    lists = make_lists(host)
     host.propose("lists", ["add", [["allow", "sender", "smtp:ben@a.example", "", None]], "", "mx1", "", False])
-    lists._internals.put_part(32 * "a", 0, ["allow", "sender", ["news*@a.example"], [""]])
-    lists._internals.put_file("senders", "", 32 * "a", [["added", [4 * [""]], 1]])
+    backend_of(lists).put_part(32 * "a", 0, ["allow", "sender", ["news*@a.example"], [""]])
+    backend_of(lists).put_file("senders", "", 32 * "a", [["added", [4 * [""]], 1]])
     warnings = [list_warning(each["kind"], each["pattern"]) for each in lists.show()["entries"]]
     assert [each.split()[-1] for each in warnings] == ["ben@a.example", r"/^news.*@a\.example$/"]
 

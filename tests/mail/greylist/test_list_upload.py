@@ -18,7 +18,6 @@ class SlowLists:
         self.bytes_per_second = bytes_per_second
         self.steps: list[float] = []
         self.patterns: list[str] = []
-        self._internals = self
 
     def monotonic(self) -> float:
         return sum(self.steps)

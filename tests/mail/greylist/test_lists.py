@@ -21,6 +21,7 @@ from raftcluster.mail.greylist.lists.patterns import to_pattern
 from raftcluster.mail.greylist.lists.rules import EFFECTS, KINDS, OPTS, ListEntry, ListQuery, normal_pattern
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.rules import normal_recipient, normal_sender
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
 
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@mail.example.net", "recipient": "b+x@example.org"}
@@ -81,7 +82,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def greylist(host: LocalHost) -> Greylist:
-    return Greylist(host)
+    return make_greylist(host)
 
 
 def reason(greylist: Greylist, **mail: Any) -> str:
@@ -266,7 +267,7 @@ def test_allowlist_does_not_need_a_quorum(host: LocalHost, greylist: Greylist) -
 
 
 def test_list_change_takes_effect_on_other_nodes(host: LocalHost, greylist: Greylist) -> None:
-    other = Greylist(host)
+    other = make_greylist(host)
     assert reason(other) == "waits"
     greylist.lists.add("allow", "client", "192.0.2.7")
     assert reason(other) == "allowed"

@@ -16,14 +16,15 @@ from hypothesis import strategies as st
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal.host import Outage
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.local import clock as local_clock
 from raftcluster.mail.greylist.local import decisions as local_decisions
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.verdict import Verdict
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 DELAY = 300
 DAY = 86_400
@@ -54,7 +55,7 @@ class RestartingNode:
     def _start(self) -> None:
         self._booted = self.true_ms
         outage = Outage(since=time.monotonic() - DAY, can_elect=False)
-        self.greylist = Greylist(
+        self.greylist = make_greylist(
             self.host,
             self.rows,
             outage=lambda: None if self.host.failure is None else outage,
@@ -62,7 +63,7 @@ class RestartingNode:
         )
 
     def restart_alone(self, downtime: int) -> None:
-        self.greylist._close()
+        backend_of(self.greylist).close()
         self.host.failure = Unavailable("no quorum")
         self.wait(downtime)
         self._start()
@@ -109,7 +110,7 @@ def restarting_node(**changes: Any) -> Iterator[RestartingNode]:
             node.greylist.configure({"delay": DELAY, "on_unavailable": "local", "auto_allow": 0, **changes})
             yield node
         finally:
-            node.greylist._close()
+            backend_of(node.greylist).close()
 
 
 def stories(**arguments: tuple[Any, ...]) -> st.SearchStrategy[list[tuple[str, Any]]]:

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Removed, StorageFailed, StorageFull, Unavailable
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.explain.explainer import Explainer
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.local import decisions as local_decisions
@@ -18,8 +17,10 @@ from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_reco
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.verdict import Verdict
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 DELAY, WINDOW, LIFE = waits_of(Settings())
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
@@ -33,7 +34,7 @@ class Node:
     def __init__(self) -> None:
         self.host = LocalHost([GreylistMachine(), ListsMachine()])
         self.rows = MemoryRows()
-        self.greylist = Greylist(self.host, self.rows)
+        self.greylist = make_greylist(self.host, self.rows)
         self.greylist.configure({"on_unavailable": "local"})
 
     def check(self, **changes: Any) -> Verdict:
@@ -55,7 +56,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     monkeypatch.setattr(local_decisions, "RETRY_SECONDS", 0.01)
     made = Node()
     yield made
-    made.greylist._close()
+    backend_of(made.greylist).close()
 
 
 def summary(verdict: Verdict) -> tuple[str, str, bool]:
@@ -141,7 +142,7 @@ def test_merging_records_after_a_partition_keeps_the_earliest_attempt(node: Node
     began = node.host.now
     node.check()
     node.host.now += 60_000
-    other = Greylist(node.host)
+    other = make_greylist(node.host)
     node.host.failure = None
     node.host.id = "node-2"
     assert other.check(**MAIL).reason in ("new", "early")
@@ -176,9 +177,9 @@ def test_merge_does_not_restore_expired_records(node: Node) -> None:
 def test_records_created_without_a_quorum_are_replicated_after_a_restart(node: Node) -> None:
     node.host.failure = NO_QUORUM
     node.check()
-    node.greylist._close()
+    backend_of(node.greylist).close()
     assert node.rows.keys(b"greylist/") == [b"greylist/" + KEY]
-    node.greylist = Greylist(node.host, node.rows)
+    node.greylist = make_greylist(node.host, node.rows)
     assert node.greylist.stats()["alone"] == 1
     node.heal_and_wait_for_merge()
     assert node.record() is not None
@@ -286,8 +287,8 @@ def test_local_record_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPat
 
 def test_mail_is_deferred_if_both_cluster_and_local_store_are_unavailable(node: Node) -> None:
     node.host.failure = NO_QUORUM
-    assert summary(Greylist(node.host).check(**MAIL)) == ("defer", "unavailable", True)
-    node.greylist._close()
+    assert summary(make_greylist(node.host).check(**MAIL)) == ("defer", "unavailable", True)
+    backend_of(node.greylist).close()
     assert summary(node.check()) == ("defer", "unavailable", True)
 
 
@@ -313,7 +314,7 @@ def test_auto_allowed_client_is_accepted_without_a_quorum(node: Node) -> None:
     node.check()
     node.host.now += DELAY
     node.check()
-    node.greylist._allowed_clients.refresh()
+    backend_of(node.greylist).allowed_clients.refresh()
     node.host.failure = NO_QUORUM
     assert summary(node.check(sender="new@example.net")) == ("pass", "client", True)
 
@@ -326,7 +327,7 @@ def test_explain_agrees_with_a_check_about_an_auto_allowed_client_without_a_quor
     node.check()
     node.host.now += DELAY
     node.check()
-    node.greylist._allowed_clients.refresh()
+    backend_of(node.greylist).allowed_clients.refresh()
     if was_dropped:  # The client must then pass once more before the node treats it as allowed.
         node.greylist.configure({"auto_allow": 2})
         node.check(sender="other@example.net")
@@ -371,11 +372,11 @@ def test_corrupt_local_record_is_dropped_without_affecting_others(node: Node, ca
     node.host.failure = NO_QUORUM
     for number in range(3):
         node.check(sender=f"s{number}x@example.net")
-    node.greylist._close()  # Ensures that no running merge has read the intact rows.
+    backend_of(node.greylist).close()  # Ensures that no running merge has read the intact rows.
     cut, odd, _ = keys = node.rows.keys(b"greylist/")
     node.rows.rows[cut] = node.rows.rows[cut][:20]
     node.rows.rows[odd] = node.rows.rows[odd][:-3] + b"xxx"
-    node.greylist = Greylist(node.host, node.rows)
+    node.greylist = make_greylist(node.host, node.rows)
     node.heal_and_wait_for_merge()
     assert caplog.text.count("is damaged; dropping it") == 2
     records = node.host.tables["greylist"].scan("records")

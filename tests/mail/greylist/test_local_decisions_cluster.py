@@ -17,6 +17,7 @@ from raftcluster.mail.greylist.stages import overdue
 from raftcluster.mail.policy.server import PolicyServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -89,7 +90,7 @@ def test_node_started_without_a_quorum_still_greylists_mail(tmp_path: Path) -> N
         cluster.stop(1)
         cluster.stop(0)
         address = f"unix:{tmp_path}/policy"
-        with closing(PolicyServer(cluster.start(0, ready_seconds=0).greylist, address)) as server:
+        with closing(PolicyServer(backend_of(cluster.start(0, ready_seconds=0).greylist), address)) as server:
             server.start()
             with PolicyClient(address) as postfix:
                 ask = partial(postfix.ask, sender=OTHER["sender"], instance="")

@@ -12,6 +12,7 @@ from raftcluster import Mail, OutcomeUnknown, Rejected, Worker, WorkerServer
 from raftcluster.mail.greylist.stages.loop_checks import GROUP_MAILS
 from tests.support.held_node import HeldNode
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -22,7 +23,7 @@ PATIENT = 60.0
 def node():
     node = HeldNode()
     yield node
-    node.greylist._close()
+    backend_of(node.greylist).close()
 
 
 @pytest.fixture
@@ -49,8 +50,8 @@ async def check_together(greylist, mails):
 
 def test_concurrent_calls_are_submitted_in_groups(node, greylist, monkeypatch):
     sizes = []
-    submit = greylist._submit
-    monkeypatch.setattr(greylist, "_submit", lambda *call: (sizes.append(len(call[1])), submit(*call)))
+    submit = greylist._checker.submit
+    monkeypatch.setattr(greylist._checker, "submit", lambda *call: (sizes.append(len(call[1])), submit(*call)))
     node.resume()
     count = 1 + GROUP_MAILS + 5
     verdicts = asyncio.run(check_together(greylist, map(mail, range(count))))

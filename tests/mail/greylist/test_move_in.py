@@ -23,7 +23,6 @@ from raftcluster.errors import Incomplete, Refusal
 from raftcluster.internal import limits
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.text_files import to_text
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.importers import (
     berkeley_db,
     inventory,
@@ -35,8 +34,10 @@ from raftcluster.mail.greylist.importers import (
 )
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
+from tests.support.builders import make_greylist
 from tests.support.helpers import UNREACHABLE
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 
 RECORDED = Path(__file__).parent / "importers"
 NOW = int((RECORDED / "time.txt").read_text())
@@ -61,7 +62,7 @@ class ImportTarget:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.host = LocalHost([GreylistMachine(), ListsMachine()], now=(NOW + 13 * 3_600) * 1000)
-        self.greylist = Greylist(self.host)
+        self.greylist = make_greylist(self.host)
 
     def file(self, name: str, content: str | bytes) -> Path:
         (self.folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
@@ -100,7 +101,7 @@ def test_imported_senders_pass_without_a_delay(site: ImportTarget, name: str, ow
 
 
 def test_first_check_after_an_import_finds_the_imported_record(site: ImportTarget) -> None:
-    other_node = Greylist(site.host)
+    other_node = make_greylist(site.host)
     other_node.check(client="198.18.0.1", sender="before@the.move", recipient="box@example.org")
     site.move("rspamd.rdb")
     assert site.greylist.explain(*ANNA)["rule"] == "inherited"
@@ -118,7 +119,7 @@ def test_imported_triplet_expires_if_the_sender_never_retries(site: ImportTarget
 def test_large_import_creates_one_audit_entry(site: ImportTarget) -> None:
     rows = "".join(f"192.0.2.7,s{number}x@example.net,box@example.org\n" for number in range(3_000))
     move_in(site.greylist, "csv", site.file("known.csv", rows), author="admin")
-    (act,) = site.greylist.records._internals.acts()
+    (act,) = backend_of(site.greylist.records).acts()
     assert (act.detail, act.author, site.greylist.stats()["records"]) == ("3000 records of csv", "admin", 3_000)
 
 

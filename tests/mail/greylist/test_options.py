@@ -13,7 +13,9 @@ from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_record_count
 from raftcluster.mail.greylist.stages import allowed_clients
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 SECOND: Final = 1
 DAY: Final = 86_400
@@ -193,17 +195,17 @@ def test_greylist_options_change_verdicts_as_expected(option: str, monkeypatch: 
         allowed_clients, "LOOK_SECONDS", 0.0
     )  # Refresh after each answer. A real node refreshes once a second.
     host = LocalHost([GreylistMachine(), ListsMachine()])
-    play(host, Greylist(host), option)
+    play(host, make_greylist(host), option)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("option", ROWS)
 def test_options_take_effect_when_replication_is_disabled(option: str) -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
-    greylist = Greylist(host, MemoryRows())
+    greylist = make_greylist(host, MemoryRows())
     greylist.configure({"replicate": False})
     play(host, greylist, option)
-    greylist._close()
+    backend_of(greylist).close()
     assert read_record_count(host.tables["greylist"]) == 0
 
 
@@ -222,7 +224,7 @@ def play(host: LocalHost, greylist: Greylist, option: str) -> None:
 
 def test_reply_and_header_use_the_configured_texts() -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
-    greylist = Greylist(host)
+    greylist = make_greylist(host)
     assert greylist.check(**MAIL).text == "Greylisted, retry in 180 s"
     greylist.configure({"text": "Come back in %s s", "header": "held for %s s"})
     assert greylist.check(**MAIL, instance="1").text == "Come back in 180 s"
@@ -235,7 +237,7 @@ def test_reply_and_header_use_the_configured_texts() -> None:
 
 def test_privacy_mode_stores_no_addresses() -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
-    greylist = Greylist(host)
+    greylist = make_greylist(host)
     greylist.configure({"privacy": True})
     greylist.check(**MAIL)
     assert b"@example" not in host.tables["greylist"].image()

@@ -18,14 +18,15 @@ from raftcluster.consensus.timeouts import derive
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Outage
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS
 from raftcluster.mail.greylist.stages.stage3_decide import LOCAL_DECISION_SECONDS
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.storage.local import LocalStore
+from tests.support.builders import make_greylist, make_local_store
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 
 
 class OutageHost(LocalHost):
@@ -36,7 +37,7 @@ class OutageHost(LocalHost):
         self.way, self.decides = way, True
         self.outage: Outage | None = None
         self.waits: list[float] = []
-        self.greylist = Greylist(self, store, outage=lambda: self.outage)
+        self.greylist = make_greylist(self, store, outage=lambda: self.outage)
 
     def _wait(self, command: Any, options: dict[str, Any]) -> None:
         is_patient = options.get("deadline", 1.0) > LEAST_SECONDS
@@ -70,11 +71,11 @@ class OutageHost(LocalHost):
 
 @pytest.fixture(params=["check", "acheck", "submit"])
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OutageHost]:
-    store = LocalStore(tmp_path)
+    store = make_local_store(tmp_path)
     made = OutageHost(request.param, store)
     yield made
-    made.greylist._close()
-    store._close()
+    backend_of(made.greylist).close()
+    backend_of(store).close()
 
 
 @pytest.mark.slow
@@ -151,11 +152,11 @@ def test_explain_omits_quorum_loss_when_it_is_irrelevant(site: OutageHost) -> No
 @pytest.mark.parametrize(("polls", "rule"), [(3, "new"), (1_000, "unavailable")])
 def test_explain_waits_a_limited_time_for_a_leader(polls: int, rule: str) -> None:
     outages = iter([Outage(time.monotonic(), True)] * polls)
-    greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]), outage=lambda: next(outages, None))
+    greylist = make_greylist(LocalHost([GreylistMachine(), ListsMachine()]), outage=lambda: next(outages, None))
     try:
         assert greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["rule"] == rule
     finally:
-        greylist._close()
+        backend_of(greylist).close()
 
 
 def follower(election: Any, linked: set[str]) -> Any:

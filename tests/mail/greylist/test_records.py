@@ -34,7 +34,9 @@ from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN
 from raftcluster.mail.greylist.records import api as records_api
 from raftcluster.mail.greylist.records import batch_spool, record_file
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 
 DELAY, WINDOW, LIFE = waits_of(Settings())
 HOUR = 3_600_000
@@ -49,7 +51,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def greylist(host: LocalHost) -> Greylist:
-    return Greylist(host)
+    return make_greylist(host)
 
 
 def mail(number: int, **changes: Any) -> dict[str, Any]:
@@ -146,7 +148,7 @@ def test_forgotten_triplet_is_treated_as_new(host: LocalHost, greylist: Greylist
     assert greylist.check(**MAIL).reason == "waited"
     assert greylist.check(**{**MAIL, "recipient": "c@example.org"}).reason == "waited"
     assert greylist.records.forget(**{**MAIL, "sender": "no@example.net"})["forgotten"] == 0
-    (act, _) = greylist.records._internals.acts()
+    (act, _) = backend_of(greylist.records).acts()
     assert (act.what, act.author, act.node, act.reason) == ("forgotten", "admin", host.name, "a good one")
 
 
@@ -307,10 +309,10 @@ def test_importing_an_export_is_idempotent(host: LocalHost, greylist: Greylist, 
     add_records(host, greylist)
     path = write_export(tmp_path, greylist, form)
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
-    other = Greylist(there)
+    other = make_greylist(there)
     assert other.records.load(path, **WHY) == {"records": 31, "joined": 31, "expired": 0, "forgotten": 0}
     assert image(there) == image(host)
-    (act,) = other.records._internals.acts()
+    (act,) = backend_of(other.records).acts()
     assert (act.what, act.detail, act.author) == ("imported", f"31 records of {path.name}", "admin")
     other.records.load(path)
     assert image(there) == image(host)
@@ -330,7 +332,7 @@ def test_import_of_a_corrupt_file_takes_the_intact_records_and_is_incomplete(
     path.write_bytes(b"".join(lines))
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     with pytest.raises(Incomplete, match="only its 28 intact records were imported: line 5") as caught:
-        Greylist(there).records.load(path)
+        make_greylist(there).records.load(path)
     found = caught.value.result
     assert found["joined"] == len(image(there)) == 28
     assert [each.partition(":")[0] for each in found["warnings"]] == ["line 5", "line 6", f"line {len(lines)}"]
@@ -355,7 +357,7 @@ def test_strict_import_rejects_a_corrupt_file_and_reports_the_line_number(
     path = write_export(tmp_path, greylist, form)
     whole = path.read_bytes()
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
-    other, bad = Greylist(there), tmp_path / "bad"
+    other, bad = make_greylist(there), tmp_path / "bad"
     ends = [at + 1 for at, byte in enumerate(whole) if byte == 10]
     cuts = [whole[:at] for at in (0, 1, *ends[:-1], *range(5, len(whole), 97), len(whole) - 2)]
     changed = [whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in range(2, len(whole), 61)]
@@ -440,7 +442,7 @@ def test_large_import_is_split_into_bounded_commands(
         return propose(machine, command, **options)
 
     monkeypatch.setattr(there, "propose", counted)
-    assert Greylist(there).records.load(path)["joined"] == 700
+    assert make_greylist(there).records.load(path)["joined"] == 700
     assert len(sizes) > 3
     assert max(sizes) < record_file.BATCH_BYTES + 2_000
     assert image(there) == image(host)
@@ -461,7 +463,7 @@ def test_import_reads_its_file_once_and_reports_progress(
         if text == "31 records read":
             path.write_text("")
 
-    assert Greylist(there).records.load(path, progress=progress)["joined"] == 31
+    assert make_greylist(there).records.load(path, progress=progress)["joined"] == 31
     assert said == ["20 records read", "31 records read", "20 of 31 records imported", "31 of 31 records imported"]
     assert image(there) == image(host)
 
@@ -479,7 +481,7 @@ def test_large_import_needs_no_temporary_folder_unless_it_reads_a_pipe(
     else:
         monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: Path("/dev/full").open("w+b"))  # noqa: SIM115
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
-    assert Greylist(there).records.load(path)["joined"] == 31
+    assert make_greylist(there).records.load(path)["joined"] == 31
     assert image(there) == image(host)
 
     reading, writing = os.pipe()
@@ -496,8 +498,8 @@ def test_interrupted_import_can_be_retried(
     monkeypatch.setattr(record_file, "BATCH_ROWS", 10)
     path = write_export(tmp_path, greylist, "jsonl")
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
-    other = Greylist(there)
-    put, left = other.records._internals.put, [2]
+    other = make_greylist(there)
+    put, left = backend_of(other.records).put, [2]
 
     def breaking(rows: Any, why: Any = None) -> Any:
         left[0] -= 1
@@ -505,7 +507,7 @@ def test_interrupted_import_can_be_retried(
             raise Unavailable("no quorum")
         return put(rows, why)
 
-    monkeypatch.setattr(other.records._internals, "put", breaking)
+    monkeypatch.setattr(backend_of(other.records), "put", breaking)
     with pytest.raises(Unavailable):
         other.records.load(path)
     assert len(image(there)) == 20
@@ -776,7 +778,7 @@ def test_csv_export_escapes_spreadsheet_formulas(
     cells = [cell for sign in ",;" for row in csv.reader(path.read_text().splitlines(), delimiter=sign) for cell in row]
     assert any(cell.lstrip().startswith(tuple("=+-@")) for cell in cells) != is_guarded
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
-    assert Greylist(there).records.load(path, strict=True)["joined"] == 11
+    assert make_greylist(there).records.load(path, strict=True)["joined"] == 11
     assert image(there) == image(host)
 
 
@@ -789,7 +791,7 @@ def test_export_saved_with_another_separator_keeps_its_records(host, greylist, t
         csv.writer(file, delimiter=separator).writerows(rows)
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     with pytest.raises(Incomplete, match="checksum differs"):
-        Greylist(there).records.load(path)
+        make_greylist(there).records.load(path)
     assert image(there) == image(host)
 
 

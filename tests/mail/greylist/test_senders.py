@@ -13,7 +13,6 @@ import pytest
 from raftcluster.codec import pack
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal.machines.feature_gate import FeatureGate
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.findings import Findings
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine import aliases, check
@@ -21,8 +20,10 @@ from raftcluster.mail.greylist.machine.check import CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision, access_line_waits_of, waits_of
 from raftcluster.mail.greylist.request import CheckRequest
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
+from tests.support.parts import backend_of
 
 DELAY, WINDOW, LIFE = waits_of(Settings())
 HOUR = 3_600_000
@@ -40,7 +41,7 @@ class ExplainedGreylist:
         machine.gate = FeatureGate(self.facts, machine.features)
         self.host = LocalHost([machine, ListsMachine()])
         self.tables = self.host.tables["greylist"]
-        self.greylist = Greylist(self.host, self.rows, gate=machine.gate)
+        self.greylist = make_greylist(self.host, self.rows, gate=machine.gate)
 
     def ask(self, client: str = "192.0.2.7", name: str | None = None, sender: str = ANNA, to: str = BOX) -> str:
         explained = self.greylist.explain(client, sender, to, client_name=name)
@@ -60,7 +61,7 @@ def site(request: pytest.FixtureRequest) -> Iterator[ExplainedGreylist]:
     if changes := getattr(request, "param", None):
         made.greylist.configure(changes)
     yield made
-    made.greylist._close()
+    backend_of(made.greylist).close()
     for table, rows in made.tables.rows.items():
         for key, row in rows.items():
             GreylistMachine().inspect(table, key, row)

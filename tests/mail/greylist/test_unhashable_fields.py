@@ -14,9 +14,10 @@ from raftcluster.mail.greylist.dns.nameservers import Nameservers
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.verdict import Verdict, undecided
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
 from tests.support.name_server import NameServer
-from tests.support.parts import closing_part
+from tests.support.parts import backend_of, closing_part
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -45,7 +46,7 @@ def host() -> LocalHost:
 
 @pytest.fixture
 def greylist(host: LocalHost) -> Iterator[Greylist]:
-    with closing_part(Greylist(host)) as greylist:
+    with closing_part(make_greylist(host)) as greylist:
         greylist.preload()
         yield greylist
 
@@ -53,7 +54,7 @@ def greylist(host: LocalHost) -> Iterator[Greylist]:
 @each_odd_mail
 def test_waits_end_for_a_whole_batch_of_exempt_mail(greylist: Greylist, host: LocalHost, odd: Mail) -> None:
     assert [each.reason for each in greylist.check_many([MAIL, OTHER])] == ["new", "new"]
-    endings = greylist._wait_endings
+    endings = backend_of(greylist).wait_endings
     endings.add_many([odd, OTHER], [Verdict(action="pass", reason="spf")] * 2)
     proposed: list[Any] = []
     host.propose = lambda machine, command: proposed.append(command)
@@ -63,9 +64,12 @@ def test_waits_end_for_a_whole_batch_of_exempt_mail(greylist: Greylist, host: Lo
 
 @each_odd_mail
 def test_degraded_verdicts_are_counted_for_each_triplet(greylist: Greylist, odd: Mail) -> None:
-    greylist._degraded.add([odd, OTHER], range(2), [undecided("pass", "unavailable", 300, "", b"")] * 2)
-    keys = [greylist._degraded._packer.request(greylist._catch_up(), mail).key for mail in (MAIL, OTHER)]
-    assert list(map(greylist._degraded.of_triplet, keys)) == [1, 1]
+    backend_of(greylist).degraded.add([odd, OTHER], range(2), [undecided("pass", "unavailable", 300, "", b"")] * 2)
+    keys = [
+        backend_of(greylist).degraded._packer.request(backend_of(greylist)._catch_up(), mail).key
+        for mail in (MAIL, OTHER)
+    ]
+    assert list(map(backend_of(greylist).degraded.of_triplet, keys)) == [1, 1]
 
 
 @each_odd_mail
@@ -87,7 +91,10 @@ def test_whole_batch_gets_its_first_passes(greylist: Greylist, host: LocalHost) 
 
 
 def test_mail_with_an_unhashable_instance_is_checked_again_after_spf(host: LocalHost) -> None:
-    with NameServer() as server, closing_part(Greylist(host, nameservers=Nameservers.of(server.address))) as greylist:
+    with (
+        NameServer() as server,
+        closing_part(make_greylist(host, nameservers=Nameservers.of(server.address))) as greylist,
+    ):
         server.spf("example.net", "ip4:192.0.2.0/24 -all")
         greylist.preload()
         verdicts = greylist.check_many([ODD_MAILS["instance"], OTHER])

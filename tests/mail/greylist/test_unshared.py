@@ -22,8 +22,10 @@ from raftcluster.mail.greylist.machine.machine import GreylistMachine, read_reco
 from raftcluster.mail.greylist.machine.record import NODES_MAX, Record
 from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.verdict import Verdict
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 DELAY, WINDOW, LIFE = waits_of(Settings())
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
@@ -36,9 +38,9 @@ class NodePair:
     def __init__(self) -> None:
         self.host = LocalHost([GreylistMachine(), ListsMachine()])
         self.stores = [MemoryRows(), MemoryRows()]
-        self.nodes = [Greylist(self.host, self.stores[0])]
+        self.nodes = [make_greylist(self.host, self.stores[0])]
         self.host.id = "node-2"
-        self.nodes.append(Greylist(self.host, self.stores[1]))
+        self.nodes.append(make_greylist(self.host, self.stores[1]))
 
     def set_replication(self, on: bool) -> None:
         self.nodes[0].configure({"replicate": on})
@@ -59,7 +61,7 @@ class NodePair:
 
     def close(self) -> None:
         for node in self.nodes:
-            node._close()
+            backend_of(node).close()
 
 
 @pytest.fixture
@@ -355,7 +357,7 @@ def test_allowed_clients_are_shared_when_replication_is_reenabled(pair: NodePair
     eventually(lambda: clients(pair) == {"clients": 1, "allowed_clients": 1}, what="clients are brought, too")
     eventually(lambda: not pair.stores[0].keys(b"greylist-clients/"), what="and not kept here any more")
     for node in pair.nodes:
-        node._allowed_clients.refresh()
+        backend_of(node).allowed_clients.refresh()
     assert pair.check(1, sender="another@example.net").reason == "client"
 
 
@@ -366,7 +368,7 @@ def test_client_can_requalify_after_the_auto_allow_threshold_is_raised(pair: Nod
     """
     pair.nodes[0].configure({"auto_allow": 2})
     accumulate_passes(pair, 0, 2)
-    pair.nodes[1]._allowed_clients.refresh()
+    backend_of(pair.nodes[1]).allowed_clients.refresh()
     assert pair.check(1, sender="other@example.net").reason == "client"
     pair.nodes[0].configure({"auto_allow": 4})
     assert pair.check(1, sender="another@example.net").reason == "new"
@@ -375,7 +377,7 @@ def test_client_can_requalify_after_the_auto_allow_threshold_is_raised(pair: Nod
     pair.set_replication(True)
     pair.wait_for_merge()
     eventually(lambda: not pair.stores[0].keys(b"greylist-clients/"))
-    pair.nodes[1]._allowed_clients.refresh()
+    backend_of(pair.nodes[1]).allowed_clients.refresh()
     assert pair.check(1, sender="third@example.net").reason == "client"
     assert clients(pair) == {"clients": 1, "allowed_clients": 1}
 

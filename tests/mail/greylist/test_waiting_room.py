@@ -15,6 +15,7 @@ from raftcluster.mail.greylist.stages import overdue, waiting_room
 from raftcluster.testing import Cluster
 from tests.support.held_node import HeldNode
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +30,7 @@ def node(monkeypatch):
     monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.0)
     node = HeldNode()
     yield node
-    node.greylist._close()
+    backend_of(node.greylist).close()
 
 
 @pytest.fixture
@@ -170,7 +171,7 @@ def test_backpressure_blocks_only_application_threads_in_a_healthy_cluster(
     monkeypatch.setattr(waiting_room, "time", SimpleNamespace(monotonic=time.monotonic, sleep=pauses.append))
     if has_outage:
         outage = SimpleNamespace(can_elect=True, since=time.monotonic())
-        monkeypatch.setattr(node.greylist._decider, "_outage", lambda: outage)
+        monkeypatch.setattr(backend_of(node.greylist).decider, "_outage", lambda: outage)
     with ThreadPoolExecutor(thread_name_prefix=thread) as pool:
         pool.submit(node.greylist.submit_many, lambda *_: None, mails(100), deadline=PATIENT).result()
     assert len(pauses) == expected
@@ -184,6 +185,6 @@ def test_zero_deadline_does_not_prevent_submitting_a_batch(node):
 def test_large_batch_is_submitted_all_at_once_during_an_outage(node, monkeypatch):
     node.greylist.configure({"on_unavailable": "local"})
     outage = SimpleNamespace(can_elect=True, since=time.monotonic())
-    monkeypatch.setattr(node.greylist._decider, "_outage", lambda: outage)
+    monkeypatch.setattr(backend_of(node.greylist).decider, "_outage", lambda: outage)
     node.greylist.submit_many(lambda *_: None, mails(LONG), deadline=PATIENT)
     assert len(node.commands) == LONG

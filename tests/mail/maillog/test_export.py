@@ -17,18 +17,18 @@ from typing import Any
 import pytest
 import trustme
 
-from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Rejected
 from raftcluster.internal.concurrency import jobs
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import exporter, files, target, writer
-from raftcluster.mail.maillog.api import MailLog
 from raftcluster.transport import tls
 from raftcluster.transport.outbound import Outbound
+from tests.support.builders import make_local_config, make_maillog
 from tests.support.helpers import NEVER_SECONDS, PATIENCE_SECONDS, eventually, free_ports
 from tests.support.local_host import MemoryRows
+from tests.support.parts import backend_of
 from tests.support.receivers import DatagramReceiver, StreamReceiver
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -48,10 +48,10 @@ class Sender:
         self.open()
 
     def open(self) -> None:
-        self.local = LocalConfig(self.rows)
+        self.local = make_local_config(self.rows)
         self.supervision = Supervision()
         with self.supervision.adopting():
-            self.log = MailLog(self.folder / "maillog", self.local, FACTS)
+            self.log = make_maillog(self.folder / "maillog", self.local, FACTS)
 
     def set(self, **settings: Any) -> None:
         for name, value in settings.items():
@@ -59,7 +59,7 @@ class Sender:
 
     def decide(self, count: int) -> None:
         for _ in range(count):
-            self.log._decided(MAIL, VERDICT, "policy")
+            backend_of(self.log).decided(MAIL, VERDICT, "policy")
         assert self.log.flush()
 
     def state(self) -> dict[str, Any]:
@@ -79,7 +79,7 @@ def sender(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sender]:
     monkeypatch.setattr(target, "PROBE_SECONDS", 0.05)
     made = Sender(tmp_path)
     yield made
-    made.log._close()
+    backend_of(made.log).close()
     assert [each.name for each in threading.enumerate() if each.name == "raftcluster-export"] == []
 
 
@@ -175,7 +175,7 @@ def test_clean_restart_exports_no_duplicates(sender: Sender, transport: Receiver
     transport.start()
     sender.decide(300)
     eventually(lambda: len(transport.messages) >= 300)
-    sender.log._close()
+    backend_of(sender.log).close()
     sender.open()
     sender.decide(300)
     eventually(lambda: len(transport.messages) >= 600)
@@ -207,7 +207,7 @@ def test_possibly_undelivered_entries_are_resent_after_a_crash(sender: Sender, m
         sender.decide(100)
         eventually(lambda: len(receiver.messages) == 100)
         monkeypatch.setattr(target.SyslogReceiver, "finish", lambda self: False)  # simulates a crash
-        sender.log._close()
+        backend_of(sender.log).close()
         monkeypatch.undo()
         sender.open()
         sender.decide(1)
@@ -228,7 +228,7 @@ def test_no_entries_are_lost_when_the_receiver_stops_reading(sender: Sender, tra
             assert sender.log.flush()
             assert time.monotonic() < began + 60
         assert sender.state()["behind"] > 0
-        assert sender.log._alarms() == {}
+        assert backend_of(sender.log).alarms() == {}
         receiver.reading.set()
         last = sender.log.status()["last"]
         eventually(lambda: receiver.sequences()[-1:] == [last])
@@ -301,7 +301,7 @@ def test_pending_tls_handshake_does_not_delay_close(sender: Sender, pem: Pem, mo
         with listener.accept()[0] as session:
             assert session.recv(1), "it has begun"
             began = time.monotonic()
-            sender.log._close()
+            backend_of(sender.log).close()
             assert time.monotonic() - began < PATIENCE_SECONDS
 
 
@@ -330,8 +330,8 @@ def test_sequence_numbers_continue_after_log_files_are_deleted(sender: Sender) -
         sender.set(export=f"tcp://127.0.0.1:{port}")
         sender.decide(100)
         eventually(lambda: len(receiver.messages) == 100)
-        sender.log._close()
-        for each in files.files(sender.log._folder):
+        backend_of(sender.log).close()
+        for each in files.files(backend_of(sender.log).folder):
             each.path.unlink()
         sender.open()
         sender.decide(1)
@@ -420,7 +420,7 @@ def test_first_export_skips_existing_entries(sender: Sender) -> None:
 def test_export_failing_for_a_minute_raises_an_alarm(sender: Sender) -> None:
     (port,) = free_ports(1)
     sender.set(export=f"tcp://127.0.0.1:{port}")
-    eventually(lambda: sender.log._exporter._job.failures >= jobs.FAILURES)
+    eventually(lambda: backend_of(sender.log)._exporter._job.failures >= jobs.FAILURES)
     sender.supervision.jobs.advance(59, has_outage=False)
     assert sender.supervision.alarms() == {}
     sender.supervision.jobs.advance(1, has_outage=False)
@@ -429,7 +429,7 @@ def test_export_failing_for_a_minute_raises_an_alarm(sender: Sender) -> None:
         "(check that the destination is running, and that this host can reach it)"
     )
     eventually(lambda: sender.supervision.alarms() == {"maillog-export": alarm})
-    sender.log._close()
+    backend_of(sender.log).close()
     assert sender.supervision.alarms() == {}
 
 

@@ -16,7 +16,7 @@ from raftcluster.errors import FrameError, Unavailable
 from raftcluster.mail.maillog import files, merge
 from raftcluster.mail.maillog.entry import MailLogEntry
 from raftcluster.mail.maillog.files import Appender, LogPage
-from raftcluster.mail.maillog.merge import Batch, MemberSource, MergedLog, Notice, serve
+from raftcluster.mail.maillog.merge import Batch, LogMerge, MemberSource, MergedLog, Notice, serve
 from raftcluster.mail.maillog.settings import MailLogSettings
 from tests.support.helpers import eventually, no_more_threads
 
@@ -71,7 +71,7 @@ def read() -> Iterator[Callable[..., BackgroundReader]]:
     ending = threading.Event()
 
     def begin(logs: dict[str, LogSource], since: float | None = None, follow: bool = False) -> BackgroundReader:
-        begun.append(BackgroundReader(MergedLog(logs, since, follow, ending)))
+        begun.append(BackgroundReader(MergedLog(LogMerge(logs, since, follow, ending))))
         return begun[-1]
 
     yield begin
@@ -251,7 +251,7 @@ def test_malformed_response_from_a_member_is_rejected(logs: dict[str, LogSource]
 
 def test_dropping_the_iterator_stops_the_reader_threads(logs: dict[str, LogSource]) -> None:
     logs["mx1"].write(*range(20))
-    for _ in MergedLog(logs, 0.0, True, threading.Event()):
+    for _ in MergedLog(LogMerge(logs, 0.0, True, threading.Event())):
         break
     eventually(
         lambda: not [each for each in threading.enumerate() if each.name.startswith("raftcluster-logs")],
@@ -261,7 +261,7 @@ def test_dropping_the_iterator_stops_the_reader_threads(logs: dict[str, LogSourc
 
 def test_failure_to_start_a_reader_thread_leaks_no_threads(logs: dict[str, LogSource]) -> None:
     with no_more_threads(left=2), pytest.raises(RuntimeError):
-        MergedLog(logs, None, True, threading.Event())
+        MergedLog(LogMerge(logs, None, True, threading.Event()))
     eventually(
         lambda: not [each for each in threading.enumerate() if each.name.startswith("raftcluster-logs")],
         what="the others end",

@@ -12,19 +12,19 @@ from typing import Any
 
 import pytest
 
-from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import files, writer
-from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.cluster_logs import ClusterLogs
 from raftcluster.mail.maillog.entry import MailLogEntry
 from raftcluster.mail.maillog.merge import FROM_THE_END
 from raftcluster.mail.maillog.settings import MailLogSettings
 from raftcluster.mail.maillog.writer import MailLogWriter
+from tests.support.builders import make_local_config, make_maillog
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import MemoryRows
+from tests.support.parts import backend_of
 
 MAIL = Mail("192.0.2.7", None, "a@example.net", "b@example.org", "1", False, False, "mx")
 FACTS = {"name": "mx1", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
@@ -210,19 +210,19 @@ class LoggingNode:
     """A node's log and its settings."""
 
     def __init__(self, folder: Path) -> None:
-        self.local = LocalConfig(MemoryRows())
-        self.log = MailLog(folder / "maillog", self.local, FACTS)
+        self.local = make_local_config(MemoryRows())
+        self.log = make_maillog(folder / "maillog", self.local, FACTS)
 
     def decided(self, count: int = 1) -> None:
         for _ in range(count):
-            self.log._decided(MAIL, VERDICT, "policy")
+            backend_of(self.log).decided(MAIL, VERDICT, "policy")
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[LoggingNode]:
     made = LoggingNode(tmp_path)
     yield made
-    made.log._close()
+    backend_of(made.log).close()
 
 
 def test_greylist_and_application_entries_share_one_log(node: LoggingNode) -> None:
@@ -282,7 +282,7 @@ def test_settings_are_validated_before_they_are_stored(node: LoggingNode) -> Non
             node.local.set(f"local/maillog/{key}", value)
         assert node.local.get(f"local/maillog/{key}") != value
     node.local.set("local/ui/theme", "dark")
-    assert node.log._settings == MailLogSettings(keep_bytes=1024**2 * 64)
+    assert backend_of(node.log).settings == MailLogSettings(keep_bytes=1024**2 * 64)
     with pytest.raises(Rejected, match="not set"):
         node.local.delete("local/maillog/keep_days")
 
@@ -293,38 +293,38 @@ def test_settings_changes_take_effect_immediately(node: LoggingNode) -> None:
     for _ in range(20):
         node.decided(100)
         assert node.log.flush()
-    assert len(files.files(node.log._folder)) >= 2
+    assert len(files.files(backend_of(node.log).folder)) >= 2
     assert int(str(node.log.status()["bytes"])) < 3 * 64 * 1024 + 40_000
 
 
 def test_unknown_settings_are_ignored(tmp_path: Path) -> None:
     rows = MemoryRows()
-    LocalConfig(rows).set("local/maillog/of_tomorrow", 1)
-    log = MailLog(tmp_path / "maillog", LocalConfig(rows), FACTS)
-    log._decided(MAIL, VERDICT, "policy")
+    make_local_config(rows).set("local/maillog/of_tomorrow", 1)
+    log = make_maillog(tmp_path / "maillog", make_local_config(rows), FACTS)
+    backend_of(log).decided(MAIL, VERDICT, "policy")
     assert log.flush()
-    assert log._settings == MailLogSettings()
-    log._close()
+    assert backend_of(log).settings == MailLogSettings()
+    backend_of(log).close()
 
 
 def test_unreadable_log_directory_does_not_prevent_startup(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
-    log = MailLog(tmp_path / "maillog", LocalConfig(MemoryRows()), FACTS)
-    log._decided(MAIL, VERDICT, "policy")
+    log = make_maillog(tmp_path / "maillog", make_local_config(MemoryRows()), FACTS)
+    backend_of(log).decided(MAIL, VERDICT, "policy")
     assert "Not a directory" in str(log.status()["trouble"])
-    log._close()
+    backend_of(log).close()
 
 
 def test_disabling_a_broken_mail_log_clears_its_alarm(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
-    local = LocalConfig(MemoryRows())
-    log = MailLog(tmp_path / "maillog", local, FACTS)
-    assert "maillog" in log._alarms()
+    local = make_local_config(MemoryRows())
+    log = make_maillog(tmp_path / "maillog", local, FACTS)
+    assert "maillog" in backend_of(log).alarms()
     local.set("local/maillog/enabled", False)
-    assert log._alarms() == {}
+    assert backend_of(log).alarms() == {}
     local.set("local/maillog/enabled", True)
-    assert "maillog" in log._alarms()
-    log._close()
+    assert "maillog" in backend_of(log).alarms()
+    backend_of(log).close()
 
 
 def test_status_tolerates_a_concurrently_deleted_file(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -342,8 +342,8 @@ def test_close_leaks_no_threads(tmp_path: Path) -> None:
     for _ in range(3):
         nodes.append(LoggingNode(tmp_path))
         nodes[-1].decided()
-        nodes[-1].log._close()
-        nodes[-1].log._close()
+        backend_of(nodes[-1].log).close()
+        backend_of(nodes[-1].log).close()
         nodes[-1].decided()
     assert set(threading.enumerate()) <= before
     assert [each.sequence for each in nodes[0].log.read()] == [1, 2, 3]
@@ -363,7 +363,7 @@ def test_concurrent_decisions_are_all_logged(node: LoggingNode) -> None:
 def test_other_nodes_read_only_durable_entries(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a power failure the numbers of later entries are used again."""
     others: Any = None  # only this node's log is read
-    logs = ClusterLogs("n1", node.log, others, others, threading.Event())
+    logs = ClusterLogs("n1", backend_of(node.log), others, others, threading.Event())
     sync, power = os.fdatasync, threading.Event()
 
     def slow(descriptor: int) -> None:
@@ -398,12 +398,12 @@ def test_entries_are_not_durable_until_fsync_even_if_logging_is_turned_off(
     try:
         off.start()
         assert reached.wait(60)
-        eventually(lambda: node.log._writer is None or node.log._writer._closed.is_set())
-        assert node.log._durable() == 0
+        eventually(lambda: backend_of(node.log)._writer is None or backend_of(node.log)._writer._closed.is_set())
+        assert backend_of(node.log).durable() == 0
     finally:
         power.set()
         off.join(60)
-    assert node.log._durable() == 1
+    assert backend_of(node.log).durable() == 1
 
 
 def test_entries_beyond_the_queue_capacity_are_dropped(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,6 +17,7 @@ from raftcluster.storage.log import LogStore
 from raftcluster.testing import Cluster
 from tests.mail.policy.hangs import UNDECIDED, hanging_tick_thread
 from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient, request
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -65,10 +66,12 @@ def seconds_to_answer(hanging: Hang, settings: dict[str, str]) -> float:
         node = cluster[0]
         node.greylist.configure({"on_unavailable": "defer", **settings})
         node.greylist.preload()
-        server = stack.enter_context(closing(PolicyServer(node.greylist, "inet:127.0.0.1:0", deadline=DEADLINE)))
+        server = stack.enter_context(
+            closing(PolicyServer(backend_of(node.greylist), "inet:127.0.0.1:0", deadline=DEADLINE))
+        )
         server.start()
         clients = [stack.enter_context(PolicyClient(server.address)) for _ in MAILS]
-        node.greylist._settings._stale_at = 0.0
+        backend_of(node.greylist).settings._stale_at = 0.0
         with hanging(node):
             began = time.monotonic()
             for client, (attributes, _) in zip(clients, MAILS, strict=True):
@@ -108,9 +111,9 @@ def test_hung_node_blocks_only_the_first_cache_refresh(monkeypatch: pytest.Monke
         with hanging_tick_thread(node):
             monkeypatch.setattr(node._runtime, "query", note_and_query)
             for _ in range(2):
-                greylist._indexer.refresh()
-                greylist._allowed_clients.refresh()
-                greylist._settings.refresh(is_brief=True)
+                backend_of(greylist).indexer.refresh()
+                backend_of(greylist).allowed_clients.refresh()
+                backend_of(greylist).settings.refresh(is_brief=True)
             assert len(waits) == 1
         greylist.lists.add("allow", "client", "192.0.2.0/24")
         mail = {"client": "192.0.2.8", "sender": "c@example.net", "recipient": "d@example.org"}
@@ -131,7 +134,7 @@ def test_slow_request_does_not_block_the_tick_thread(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(Packer, "pack", hang)
     with Cluster(1, replay=False) as cluster, ExitStack() as stack:
         greylist = cluster[0].greylist
-        server = stack.enter_context(closing(PolicyServer(greylist, "inet:127.0.0.1:0", deadline=60)))
+        server = stack.enter_context(closing(PolicyServer(backend_of(greylist), "inet:127.0.0.1:0", deadline=60)))
         server.start()
         stack.callback(resume.set)
         client = stack.enter_context(PolicyClient(server.address))

@@ -16,6 +16,7 @@ from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.testing import Cluster
 from tests.mail.policy.hangs import UNDECIDED, hanging_tick_thread
 from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient, request
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -48,7 +49,7 @@ def test_timeout_starts_when_a_pipelined_request_arrives(cluster, monkeypatch):
         begin(server, checks, asked_at)
 
     monkeypatch.setattr(PolicyServer, "_begin", note_and_begin)
-    with closing(PolicyServer(cluster[0].greylist, "inet:127.0.0.1:0", deadline=1)) as server:
+    with closing(PolicyServer(backend_of(cluster[0].greylist), "inet:127.0.0.1:0", deadline=1)) as server:
         server.start()
         with PolicyClient(server.address) as client, hanging_tick_thread(cluster[0]):
             client.send(b"".join(request(instance=str(number)) for number in range(25)))
@@ -82,7 +83,7 @@ def test_every_check_method_returns_a_verdict_when_the_node_hangs(cluster, setti
 def test_requests_do_not_accumulate_in_a_stalled_node(cluster, monkeypatch):
     monkeypatch.setattr("raftcluster.consensus.runtime.GRACE_SECONDS", PATIENCE_SECONDS)
     greylist = cluster[0].greylist
-    with closing(PolicyServer(greylist, "inet:127.0.0.1:0", deadline=0.3)) as server, ExitStack() as stack:
+    with closing(PolicyServer(backend_of(greylist), "inet:127.0.0.1:0", deadline=0.3)) as server, ExitStack() as stack:
         server.start()
         first, *others = [stack.enter_context(PolicyClient(server.address)) for _ in range(100)]
         with hanging_tick_thread(cluster[0]):

@@ -19,14 +19,14 @@ import pytest
 
 from raftcluster.errors import AddressInUse, Refusal, Rejected, Unavailable
 from raftcluster.internal.host import Completion
-from raftcluster.mail.greylist.activity import Activity
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.policy.server import PolicyServer, parse_listen
+from tests.support.builders import make_greylist
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient, request
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -70,8 +70,9 @@ def serve() -> Iterator[Serve]:
 
     def start(host: LocalHost, listen: str = "inet:127.0.0.1:0", **settings: Any) -> PolicyServer:
         decided = settings.pop("decided", lambda *_: None)
-        unanswered = settings.pop("unanswered", lambda *_: None)
-        server = PolicyServer(Greylist(host, on_decided=decided, on_unanswered=unanswered), listen, **settings)
+        greylist = backend_of(make_greylist(host, on_decided=decided))
+        greylist.intake.count_unanswered = settings.pop("unanswered", greylist.intake.count_unanswered)
+        server = PolicyServer(backend_of(greylist), listen, **settings)
         server.start()
         servers.append(server)
         return server
@@ -91,7 +92,7 @@ def listen(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 def test_server_answers_dunno_in_training_mode(host: LocalHost, serve: Serve) -> None:
-    Greylist(host).configure({"training": True})
+    make_greylist(host).configure({"training": True})
     server = serve(host)
     with PolicyClient(server.address) as client:
         assert client.ask(instance="1") == "DUNNO"
@@ -101,7 +102,7 @@ def test_server_answers_dunno_in_training_mode(host: LocalHost, serve: Serve) ->
 
 
 def test_server_answers_dunno_for_an_allowlisted_client_name(host: LocalHost, serve: Serve) -> None:
-    Greylist(host).lists.add("allow", "client-name", "mail.example.net")
+    make_greylist(host).lists.add("allow", "client-name", "mail.example.net")
     with PolicyClient(serve(host).address) as client:
         assert client.ask(client_name="mx1.mail.example.net") == "DUNNO"
         assert client.ask(client_name="unknown").startswith("DEFER_IF_PERMIT")
@@ -136,7 +137,7 @@ def test_repeated_request_gets_the_same_verdict(host: LocalHost, serve: Serve) -
         first = client.ask(instance="1")
         host.now += DELAY_MS
         assert other.ask(instance="1") == first
-    assert Greylist(host).stats()["nodes"][next(iter(Greylist(host).stats()["nodes"]))]["deferred"] == 1
+    assert make_greylist(host).stats()["nodes"][next(iter(make_greylist(host).stats()["nodes"]))]["deferred"] == 1
 
 
 @pytest.mark.parametrize(
@@ -178,7 +179,7 @@ def test_server_sends_the_configured_fallback_answer_without_a_quorum(
     host: LocalHost, serve: Serve, on_unavailable: str, answer: str
 ) -> None:
     server = serve(host)
-    Greylist(host).configure({"on_unavailable": on_unavailable})
+    make_greylist(host).configure({"on_unavailable": on_unavailable})
     with PolicyClient(server.address) as client:
         client.ask()
         host.failure = Unavailable("no leader")
@@ -193,7 +194,7 @@ def test_server_sends_the_configured_fallback_answer_without_a_quorum(
 def test_server_responds_in_time_when_the_node_hangs(
     slow: SlowHost, serve: Serve, on_unavailable: str, action: str
 ) -> None:
-    Greylist(slow).configure({"on_unavailable": on_unavailable})
+    make_greylist(slow).configure({"on_unavailable": on_unavailable})
     server = serve(slow, deadline=0.2)
     with PolicyClient(server.address) as client:
         assert client.ask().startswith(action)
@@ -449,8 +450,8 @@ def test_unanswered_requests_are_counted_but_port_scans_are_not(
 def test_incomplete_requests_do_not_count_as_failed_checks(
     host: LocalHost, serve: Serve, reason: str, failed: int
 ) -> None:
-    activity = Activity()
-    server = serve(host, unanswered=activity.add_unanswered)
+    server = serve(host)
+    activity = server._greylist.activity
     for _ in range(6):
         with PolicyClient(server.address) as client:
             client.send(BROKEN_REQUESTS[reason][0])
@@ -484,14 +485,14 @@ def test_every_request_beyond_the_connection_limit_is_counted(host: LocalHost, s
 
 
 def test_close_disconnects_clients_and_releases_the_listen_address(host: LocalHost, listen: str) -> None:
-    server = PolicyServer(Greylist(host), listen)
+    server = PolicyServer(backend_of(make_greylist(host)), listen)
     server.start()
     address = server.address
     with PolicyClient(address) as client:
         client.ask()
         server.close()
         assert client.hung_up()
-    again = PolicyServer(Greylist(host), address)
+    again = PolicyServer(backend_of(make_greylist(host)), address)
     again.start()
     with PolicyClient(again.address) as client:
         assert client.ask(instance="2").startswith("DEFER_IF_PERMIT")
@@ -499,7 +500,7 @@ def test_close_disconnects_clients_and_releases_the_listen_address(host: LocalHo
 
 
 def test_pending_requests_are_answered_on_close(slow: SlowHost) -> None:
-    server = PolicyServer(Greylist(slow), "inet:127.0.0.1:0", deadline=30)
+    server = PolicyServer(backend_of(make_greylist(slow)), "inet:127.0.0.1:0", deadline=30)
     server.start()
     with PolicyClient(server.address) as client:
         client.send(request())
@@ -516,7 +517,7 @@ def test_pending_requests_are_answered_on_close(slow: SlowHost) -> None:
 def test_address_in_use_error_includes_the_address(host: LocalHost, serve: Serve, listen: str) -> None:
     address = serve(host, listen).address
     with pytest.raises(AddressInUse) as raised:
-        PolicyServer(Greylist(host), address).start()
+        PolicyServer(backend_of(make_greylist(host)), address).start()
     assert address in str(raised.value)
 
 
@@ -612,7 +613,7 @@ def test_accept_recovers_from_file_descriptor_exhaustion(host: LocalHost, serve:
 
 def test_unwritable_socket_path_is_reported(host: LocalHost) -> None:
     with pytest.raises(Refusal, match="/proc/none"):
-        PolicyServer(Greylist(host), "unix:/proc/none/policy.sock").start()
+        PolicyServer(backend_of(make_greylist(host)), "unix:/proc/none/policy.sock").start()
 
 
 def test_unix_socket_is_world_writable(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
@@ -635,14 +636,14 @@ def test_bracketed_ipv6_listen_address_is_parsed() -> None:
 def test_suggested_postfix_config_line_includes_the_default_action(host: LocalHost, serve: Serve) -> None:
     server = serve(host)
     assert server.postfix_line() == f"check_policy_service {{ {server.address}, timeout=5s, default_action=DUNNO }}"
-    Greylist(host).configure({"on_unavailable": "defer"})
+    make_greylist(host).configure({"on_unavailable": "defer"})
     with PolicyClient(server.address) as client:
         client.ask()
     assert "{ default_action = DEFER_IF_PERMIT 4.3.0 Greylisting is" in server.postfix_line()
 
 
 def test_deferral_reply_includes_the_recipient_domain(serve: Serve, host: LocalHost) -> None:
-    Greylist(host).configure({"text": "see %r"})
+    make_greylist(host).configure({"text": "see %r"})
     with PolicyClient(serve(host).address) as client:
         for domain in ("one.example", "two.example"):
             assert client.ask(recipient=f"a@{domain}") == f"DEFER_IF_PERMIT 4.2.0 see {domain}"

@@ -33,7 +33,9 @@ from raftcluster.mail.quarantine.machine import (
     UnknownMessage,
 )
 from raftcluster.storage.local import LocalStore
+from tests.support.builders import make_quarantine
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.parts import backend_of
 
 KEY = b"a key that is nowhere but here.."
 MESSAGE = b"To: other@example.com\r\nResent-To: x@example.com\r\n\r\nhello\r\n"
@@ -46,7 +48,7 @@ class MailApplication:
         self.store = {"ref/1": MESSAGE}
         self.delivered: list[tuple[bytes, bytes]] = []
         self.on_delivery: Callable[[], str] = lambda: "250 taken"
-        self.quarantine = Quarantine(host, alone=alone)
+        self.quarantine = make_quarantine(host, alone=alone)
         self.quarantine.attach(key, self.open, self.deliver)
 
     def open(self, reference: str) -> BinaryIO:
@@ -315,12 +317,12 @@ def test_oversized_messages_are_rejected_before_they_are_proposed(
 
 
 def test_unconfigured_quarantine_refuses_to_hold_or_release_mail(host: LocalHost) -> None:
-    bare = Quarantine(host)
+    bare = make_quarantine(host)
     with pytest.raises(Refusal, match="no key"):
         bare.capture(envelope(), **capture_arguments())
     bare.attach(KEY)
     ident = bare.capture(envelope(), **capture_arguments())
-    assert Quarantine(host).show(ident).intact is None
+    assert make_quarantine(host).show(ident).intact is None
     with pytest.raises(Rejected, match="reading or delivering"):
         bare.release(ident, 1)
 
@@ -379,7 +381,7 @@ def test_release_raises_outcome_unknown_if_the_result_is_never_committed(
 
     def no_quorum() -> str:
         host.failure = Unavailable("no leader")
-        application.quarantine._close()
+        backend_of(application.quarantine).close()
         return "250 taken"
 
     application.on_delivery = no_quorum

@@ -20,6 +20,7 @@ from raftcluster.mail.quarantine.copies import former_mail
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.quarantine_nodes import HOLDING, address, file_of, hold, message, restore
 from tests.support.smtp_server import SmtpServer
 
@@ -162,7 +163,7 @@ def test_retention_keeps_the_last_complete_backup_when_the_newest_is_incomplete(
         eventually(lambda: [name.partition("Z.")[2] for name in node.backups.status()["files"]] == list(endings))
 
     def pass_days(days: int) -> None:
-        monkeypatch.setattr(node.backups, "_clock", lambda: 2e9 + days * 86_400)
+        monkeypatch.setattr(backend_of(node.backups), "_clock", lambda: 2e9 + days * 86_400)
 
     ident = hold(node, message("held"))
     folder = tmp_path / "folder"

@@ -107,7 +107,7 @@ def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatc
     site.cluster.stop(2)
     assert site.intact(lost) == "-"
     assert f"start {site.names[2]}" in site.run("quarantine", "release", lost, "1").stderr
-    page = Client(site.cluster.path(0) / "control.sock").quarantine._census()
+    page = Client(site.cluster.path(0) / "control.sock").call("quarantine.census")
     assert (page["lost"], page["unknown"], page["silent"]) == ([], [lost], [site.names[2]])
 
 

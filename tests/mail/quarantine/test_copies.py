@@ -26,6 +26,7 @@ from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.server.web.readiness import unready_reason
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -179,7 +180,7 @@ def test_unreplicated_or_lost_message_raises_an_alarm(
 def test_replicating_a_new_message_does_not_rescan_old_ones(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     digest = hashlib.sha256(b"x").digest()
     ids = [hold(cluster[0], f"mail {number}") for number in range(7)]
-    cluster[0].quarantine._capture(envelope(), digest, 1, "2f/17", "", 100 * 86_400, None, 30)
+    backend_of(cluster[0].quarantine).capture(envelope(), digest, 1, "2f/17", "", 100 * 86_400, None, 30)
     wait_for_copies(cluster, *ids)
     ids.append(hold(cluster[1], "sorted before the foreign record"))
     wait_for_copies(cluster, *ids)
@@ -200,7 +201,9 @@ def capture(node: Node, ident: str, lifetime: float) -> str:
     assert node._mail.quarantine.held_mail is not None
     with node._mail.quarantine.held_mail.copies.capturing(ident):
         store(node).put(ident, b"x")
-        return node.quarantine._capture(envelope(), hashlib.sha256(b"x").digest(), 1, ident, "", lifetime, ident, 30)
+        return backend_of(node.quarantine).capture(
+            envelope(), hashlib.sha256(b"x").digest(), 1, ident, "", lifetime, ident, 30
+        )
 
 
 def test_hosts_stay_in_sync_as_messages_are_added_and_removed(cluster: Cluster) -> None:

@@ -24,6 +24,7 @@ from tests.mail.quarantine.single_host import ANN, BOB, MESSAGE, Host, failing, 
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -64,17 +65,17 @@ def test_retried_delivery_is_stored_once(host: Host, monkeypatch: pytest.MonkeyP
     for number, failure in enumerate(
         [
             failing(Unavailable("no quorum")),
-            failing(OutcomeUnknown("lost"), quarantine._capture),
+            failing(OutcomeUnknown("lost"), backend_of(quarantine).capture),
             failing(KeyError("a fault")),
         ]
     ):
         with host.lmtp() as client:
             with monkeypatch.context() as patch:
-                patch.setattr(quarantine, "_capture", failure)
+                patch.setattr(backend_of(quarantine), "capture", failure)
                 assert [each[:9] for each in send(client, MESSAGE * (number + 2))] == ["451 4.3.0"] * 2
             assert send(client, MESSAGE * (number + 2))[0].startswith("250"), "the connection is still usable"
     with monkeypatch.context() as patch, host.lmtp() as client:
-        patch.setattr(quarantine, "_capture", failing(Unavailable("the process ends here")))
+        patch.setattr(backend_of(quarantine), "capture", failing(Unavailable("the process ends here")))
         send(client)
     ident = host.keeper.store.ids()[-1]
     (host.keeper.store.folder / f".{ident}.new").write_bytes(b"half a message")

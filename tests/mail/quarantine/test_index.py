@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.internal.private import internals
 from raftcluster.mail.quarantine import store
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.search import index, reading, search
 from raftcluster.mail.quarantine.search.index import SearchIndex
 from raftcluster.mail.quarantine.search.matching import Terms
 from tests.support.held_messages import MemoryQuarantine
+from tests.support.parts import backend_of
 
 
 class IndexedShelf(MemoryQuarantine):
@@ -30,7 +30,7 @@ class IndexedShelf(MemoryQuarantine):
     def restart(self) -> None:
         self.index.close()
         self.index = SearchIndex(self.host, self.folder, self.open)
-        self.quarantine.index = self.index
+        backend_of(self.quarantine).index = self.index
 
     def fill(self) -> list[str]:
         return [self.hold(f"From: author{number}@example.com", f"Subject: Topic {number}.") for number in range(30)]
@@ -76,9 +76,9 @@ def test_search_oldest_first_walks_no_table_once_the_index_is_complete(
 ) -> None:
     def oldest_first() -> list[str]:
         wanted = Terms()._replace(**terms)
-        pages = [internals(shelf.quarantine).search_forward(wanted, "")]
+        pages = [backend_of(shelf.quarantine).search_forward(wanted, "")]
         while pages[-1].next:
-            pages.append(internals(shelf.quarantine).search_forward(wanted, pages[-1].next))
+            pages.append(backend_of(shelf.quarantine).search_forward(wanted, pages[-1].next))
         return [each.id for page in pages for each in page.messages]
 
     shelf.fill()

@@ -23,6 +23,7 @@ from raftcluster.mail.quarantine.unacknowledged import UNACKNOWLEDGED_FOLDER, Un
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.quarantine_nodes import HOLDING, address, hold, message, restore
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -76,14 +77,14 @@ def test_mail_retried_after_quorum_loss_is_quarantined_only_once(
             patch.setattr(held_mail, "QUARANTINE_CAPTURE_SECONDS", 0.1)
             if end == "crash":
                 # The files are put back below as they were when the capture began.
-                capture = node.quarantine._capture
+                capture = backend_of(node.quarantine).capture
 
                 def copy_and_capture(*arguments: object, **more: object) -> None:
                     for name in ("quarantine", UNACKNOWLEDGED_FOLDER):
                         shutil.copytree(cluster.path(survivor) / name, tmp_path / "crashed" / name)
                     capture(*arguments, **more)  # type: ignore[arg-type]
 
-                patch.setattr(node.quarantine, "_capture", copy_and_capture)
+                patch.setattr(backend_of(node.quarantine), "capture", copy_and_capture)
             with pytest.raises((Unavailable, OutcomeUnknown)):
                 hold(node, deferred)
         cluster.stop(survivor)

@@ -12,12 +12,12 @@ import pytest
 
 from raftcluster.errors import Incomplete, Rejected
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.audit import QuarantineTrail
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import NAME, DeliveryFailed, QuarantineFull, QuarantineMachine
 from raftcluster.mail.quarantine.room import StoreRoom, cluster_alarm
 from raftcluster.mail.quarantine.store import MessageStore
+from tests.support.builders import make_quarantine
 from tests.support.local_host import LocalHost
 
 DAY = 86_400_000
@@ -33,7 +33,7 @@ class WatchedQuarantine:
     def __init__(self) -> None:
         self.host = LocalHost([QuarantineMachine()])
         self.delivered: list[str] = []
-        self.quarantine = Quarantine(self.host)
+        self.quarantine = make_quarantine(self.host)
         messages = {"plain": PLAIN, "infected": INFECTED}
         self.quarantine.attach(b"k" * 32, lambda reference: io.BytesIO(messages[reference]), self._deliver)
 

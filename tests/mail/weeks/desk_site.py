@@ -22,6 +22,7 @@ from raftcluster.testing import Cluster
 from raftcluster.transport import sockets
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.name_server import NameServer
+from tests.support.parts import backend_of
 from tests.support.policy_client import PolicyClient
 
 HOUR = 3_600
@@ -112,9 +113,10 @@ class DeskSite:
             recipient=recipient,
             instance=instance,
         )
-        # The clock must not jump while the node still works on this mail. Releases up to 0.4 have no such work.
-        endings = getattr(self.cluster[at].greylist, "_wait_endings", None)
-        eventually(lambda: endings is None or endings.is_idle)
+        # The clock must not jump while the node still works on this mail. In 2.0, the greylist has no backend.
+        greylist = self.cluster[at].greylist
+        endings = getattr(greylist, "_wait_endings", None) or backend_of(greylist).wait_endings
+        eventually(lambda: endings.is_idle)
         return "defer" if answer.startswith("DEFER") else "pass"
 
     def desk(self, call: str, at: int = 0, **arguments: str) -> Any:

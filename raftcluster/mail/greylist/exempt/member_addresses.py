@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from raftcluster.extension import NodeContext
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.node.extension_view import BuiltInContext
 
 LOOK_UP_SECONDS: Final = 300.0
 """Interval at which the members' host names are resolved. They are also resolved when the set of names changes."""
@@ -24,11 +24,11 @@ RETRY_SECONDS: Final = 1.0
 class MemberAddressWatcher(Background):
     """Resolves the members' host names on a background thread, and passes their addresses to `on_change`."""
 
-    def __init__(self, context: NodeContext, on_change: Callable[[frozenset[str]], None]) -> None:
+    def __init__(self, context: BuiltInContext, on_change: Callable[[frozenset[str]], None]) -> None:
         super().__init__("member-addresses", postpone_seconds=RETRY_SECONDS, close_seconds=1.0)
         self._context = context
         self._on_change = on_change
-        self._resolver = context._resolver  # noqa: SLF001 - It is no part of the public API.
+        self._resolver = context.resolver
         self._hosts: set[str] = set()
         self._look_up_at = 0.0
         # By id, for each member that has connected: True unless it is an arbiter.

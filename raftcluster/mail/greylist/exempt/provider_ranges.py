@@ -13,13 +13,13 @@ from raftcluster.errors import Unavailable
 from raftcluster.mail.greylist.dns.service import Lookups
 from raftcluster.mail.greylist.exempt.built_in import PROVIDER_DOMAINS
 from raftcluster.mail.greylist.lists import file_import
-from raftcluster.mail.greylist.lists.api import GreylistLists
+from raftcluster.mail.greylist.lists.api import GreylistLists, ListsBackend
 from raftcluster.mail.greylist.lists.rules import ALLOW, CLIENT, list_of, normal_pattern
 
 FILE: Final = "provider-ranges"
 
 
-def renew(lists: GreylistLists, lookups: Lookups, author: str, reason: str) -> dict[str, Value]:
+def renew(lists: ListsBackend, lookups: Lookups, author: str, reason: str) -> dict[str, Value]:
     """Fetch the providers' ranges and store them in the lists. `Greylist.renew_exemptions` describes the result."""
     found, problems = lookups.ranges(PROVIDER_DOMAINS)
     if not found:

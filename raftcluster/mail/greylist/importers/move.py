@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.incomplete import incomplete, report_of
-from raftcluster.internal.private import internals
 from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.mail.greylist.importers import postgrey, rspamd, sqlgrey, triplet_csv
 from raftcluster.mail.greylist.importers.inventory import Inventory
@@ -34,13 +33,11 @@ from raftcluster.mail.greylist.machine.clients import ClientRecord
 from raftcluster.mail.greylist.machine.record import HEAD
 from raftcluster.mail.greylist.machine.settings import Settings, access_line_waits_of, waits_of
 from raftcluster.mail.greylist.records.record_file import BATCH_ROWS, put_all
+from raftcluster.mail.greylist.records.remote import stored_rows
 from raftcluster.mail.postfix.moving_in import move_lines
 
 if TYPE_CHECKING:
-    from raftcluster.internal.private import HasInternals
     from raftcluster.mail.greylist.api import Greylist
-    from raftcluster.mail.greylist.records.api import RecordRows
-    from raftcluster.mail.greylist.records.remote import RemoteRecordRows
     from raftcluster.mail.greylist.remote import RemoteGreylist
 
 _MOVE_SHARE: Final = 0.4
@@ -115,7 +112,7 @@ def move_in(
     )
     move = _Move(greylist, found, dry_run, {"author": author, "reason": reason or f"moved in from {predecessor}"})
     before = move.settings
-    now = _rows_of(greylist).header()["time"]
+    now = move.stored.header()["time"]
     if not keep_settings:
         move.take_settings()
     with _file_errors():
@@ -210,16 +207,12 @@ def _put_throttled(put: Callable[..., list[int]], *arguments: Value) -> list[int
     return counts
 
 
-def _rows_of(greylist: Greylist | RemoteGreylist) -> RecordRows | RemoteRecordRows:
-    records: HasInternals[RecordRows | RemoteRecordRows] = greylist.records
-    return internals(records)
-
-
 class _Move:
     """Applies a migration's changes to the cluster. A rejected setting or list file is reported and skipped."""
 
     def __init__(self, greylist: Greylist | RemoteGreylist, found: Inventory, dry_run: bool, origin: _Origin) -> None:
         self._greylist = greylist
+        self.stored = stored_rows(greylist.records)
         self._found = found
         self._dry_run = dry_run
         self._origin = origin
@@ -260,20 +253,19 @@ class _Move:
 
         Returns how many were skipped because an earlier `forget` covers them.
         """
-        api = _rows_of(self._greylist)
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighboring keys share pages of the table, and neighboring times share rows of the expiry index.
         records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
         counts = put_all(
             chain.from_iterable(records),
-            partial(_put_throttled, api.put),
+            partial(_put_throttled, self.stored.put),
             why,
             lambda done: progress(f"{done} of {description} imported"),
         )
         forgotten = counts["forgotten"]
         clients = rows.clients.rows()
         while batch := [list(each) for each in islice(clients, BATCH_ROWS)]:
-            forgotten += _put_throttled(api.put_clients, batch)[2]
+            forgotten += _put_throttled(self.stored.put_clients, batch)[2]
         return forgotten
 
     def take_lists(self) -> list[dict[str, Value]]:

@@ -10,17 +10,16 @@ import secrets
 import shlex
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count, islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, read_limited
 from raftcluster.internal.incomplete import incomplete
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.text_files import to_text
 from raftcluster.internal.throttling.upload_pace import UploadPace
@@ -46,8 +45,21 @@ A part may exceed this size by its last entry.
 """
 
 
+class FileStore(Protocol):
+    """The steps by which an imported file is downloaded and replaced. `ListsBackend` describes them."""
+
+    def version_of(self, name: str) -> str: ...
+    def is_repetition(self) -> bool: ...
+    @property
+    def part(self) -> Callable[[str, int], Value]: ...
+    @property
+    def put_part(self) -> Callable[[str, int, Value], None]: ...
+    @property
+    def put_file(self) -> Callable[..., int]: ...
+
+
 Lists = Any
-"""Type of the `self` of `load` and `drop`: `GreylistLists`, or its proxy in another process."""
+"""Type of the `self` of `load` and `drop`: `GreylistLists` or its proxy, whose `_backend` is a `FileStore`."""
 
 
 @draws_one_id
@@ -94,7 +106,7 @@ def load(
     path = Path(path)
     name = path.name if name is None else name
     check_name(name)
-    previous, before = download(self, name)
+    previous, before = download(self._backend, name)
     text = _read(path)
     about = about or guess_about(path.name, text)
     if about not in ABOUT:
@@ -118,7 +130,7 @@ def load(
     if dry_run or not (removed or added):
         revision = self.revision()
     else:
-        revision = _put(self, name, previous, after, _changes(removed, added), author, reason)
+        revision = _put(self._backend, name, previous, after, _changes(removed, added), author, reason)
     new = len(after) - len(before) + len(removed)
     report: dict[str, Value] = {
         "name": name,
@@ -156,20 +168,20 @@ def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
     Raises:
         Rejected: No file was imported under this name.
     """
-    previous, before = download(self, name)
-    if not previous and not self._is_repetition():
+    previous, before = download(self._backend, name)
+    if not previous and not self._backend.is_repetition():
         raise Rejected(f"no file was imported as {name}", subject=name, remedy="`greylist lists files` shows the names")
-    return replace(self, name, previous, before, {}, author, reason)
+    return replace(self._backend, name, previous, before, {}, author, reason)
 
 
-def download(lists: Lists, name: str) -> tuple[str, Entries]:
+def download(store: FileStore, name: str) -> tuple[str, Entries]:
     """Return the version and the entries of an imported file. Both are empty if there is no such file."""
-    version = next((each["version"] for each in lists.files(consistency="linearizable") if each["name"] == name), "")
+    version = store.version_of(name)
     entries: Entries = {}
     if not version:
         return version, entries
     for number in count():
-        if (part := internals(lists).part(version, number)) is None:
+        if (part := store.part(version, number)) is None:
             break
         effect, kind, patterns, comments = part
         which = rules.list_of(effect)
@@ -177,21 +189,21 @@ def download(lists: Lists, name: str) -> tuple[str, Entries]:
     return version, entries
 
 
-def replace(lists: Lists, name: str, previous: str, before: Entries, after: Entries, author: str, reason: str) -> int:
+def replace(
+    store: FileStore, name: str, previous: str, before: Entries, after: Entries, author: str, reason: str
+) -> int:
     """Replace version `previous` of an imported file with the entries `after`. Return the lists' new revision."""
-    return _put(lists, name, previous, after, _changes(*_difference(before, after)), author, reason)
+    return _put(store, name, previous, after, _changes(*_difference(before, after)), author, reason)
 
 
-def _put(lists: Lists, name: str, previous: str, after: Entries, changes: Value, author: str, reason: str) -> int:
+def _put(store: FileStore, name: str, previous: str, after: Entries, changes: Value, author: str, reason: str) -> int:
     version = secrets.token_hex(16) if after else ""
     pace = UploadPace(LIST_PART_BYTES)
     for number, (part, size) in enumerate(_parts(after, pace)):
         began = time.monotonic()
-        internals(lists).put_part(version, number, list(part))
+        store.put_part(version, number, list(part))
         pace.on_step(size, time.monotonic() - began)
-    return int(
-        internals(lists).put_file(name, previous, version, changes, author=author, reason=reason or f"file {name}")
-    )
+    return store.put_file(name, previous, version, changes, author=author, reason=reason or f"file {name}")
 
 
 def _difference(before: Entries, after: Entries) -> tuple[Entries, Entries]:

@@ -23,9 +23,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Unavailable
+from raftcluster.extension import TickHost
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
-from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.host import Consistency
 from raftcluster.internal.own_state import reading_own_state
 from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.internal.waiting import steps
@@ -117,22 +118,15 @@ class _TooMuchWork(Exception):
 class ListIndexer(Background):
     """Maintains one node's index. Thread-safe. Until `start` is called, checks build every index inline."""
 
-    def __init__(
-        self,
-        host: Host,
-        brief_reads: BriefReads | None = None,
-        clock: LocalClock | None = None,
-        is_tick_thread: Callable[[], bool] = lambda: False,
-        has_data: Callable[[], bool] = lambda: True,
-    ) -> None:
+    def __init__(self, host: TickHost, brief_reads: BriefReads, clock: LocalClock) -> None:
         super().__init__("lists", postpone_seconds=RETRY_SECONDS)
-        self.clock = clock or LocalClock()
+        self.clock = clock
         self.speak = True
         """False if the lists are known to be empty."""
         self._host = host
-        self._brief_reads = brief_reads or BriefReads()
-        self._is_tick_thread = is_tick_thread
-        self._has_data = has_data
+        self._brief_reads = brief_reads
+        self._is_tick_thread = host.is_tick_thread
+        self._has_data = host.has_data
         # Both locks are reentrant, because a signal handler may call in during a call.
         self._lock = threading.RLock()  # Held only briefly, because the tick thread also runs checks.
         self._building = threading.RLock()  # Keeps threads from duplicating a long build. Checks skip it.

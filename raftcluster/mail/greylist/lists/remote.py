@@ -2,28 +2,32 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, cast
+from operator import attrgetter
+from typing import Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.preparation import Preparation
-from raftcluster.internal.private import internals
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.lists import file_import
-from raftcluster.mail.greylist.lists.api import GreylistLists, ListUploads
+from raftcluster.mail.greylist.lists.api import GreylistLists, ListsBackend
 
 CALLS: Final = CallTable()
+_BACKEND: Final = attrgetter("backend.lists")
 
 
-def _uploads(extension: Any) -> ListUploads:
-    return internals(cast(GreylistLists, extension.greylist.lists))
+class RemoteFileStore(ApiPart):
+    """The `FileStore` of an import that runs in another process."""
 
+    part = CALLS.call("greylist.lists.part", ListsBackend.part, is_brief=True, part=_BACKEND, right="change")[0]
+    put_part = CALLS.call("greylist.lists.put_part", ListsBackend.put_part, part=_BACKEND, right="change")[0]
+    put_file = CALLS.call("greylist.lists.put_file", ListsBackend.put_file, part=_BACKEND, right="change")[0]
 
-class RemoteListUploads(ApiPart):
-    """`ListUploads` in another process."""
+    def version_of(self, name: str) -> str:
+        files = RemoteLists(self._client).files(consistency="linearizable")
+        return next((each["version"] for each in files if each["name"] == name), "")
 
-    part = CALLS.call("greylist.lists.part", ListUploads.part, is_brief=True, part=_uploads, right="change")[0]
-    put_part = CALLS.call("greylist.lists.put_part", ListUploads.put_part, part=_uploads, right="change")[0]
-    put_file = CALLS.call("greylist.lists.put_file", ListUploads.put_file, part=_uploads, right="change")[0]
+    def is_repetition(self) -> bool:
+        return Preparation(self._client, None).is_repetition()
 
 
 class RemoteLists(ApiPart):
@@ -47,9 +51,6 @@ class RemoteLists(ApiPart):
     drop = file_import.drop
     adrop = twin(file_import.drop)
 
-    def _is_repetition(self) -> bool:
-        return Preparation(self._client, None).is_repetition()
-
     @property
-    def _internals(self) -> RemoteListUploads:
-        return RemoteListUploads(self._client)
+    def _backend(self) -> RemoteFileStore:
+        return RemoteFileStore(self._client)

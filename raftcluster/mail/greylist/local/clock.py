@@ -64,7 +64,7 @@ class ClockReading(NamedTuple):
 class LocalClock:
     """The clock for local decisions, from a node's start until it stops."""
 
-    def __init__(self, rows: Rows | None = None, has_cluster_time: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, rows: Rows | None, has_cluster_time: Callable[[], bool]) -> None:
         self._has_cluster_time = has_cluster_time
         last_decision = 0
         # Stored times from this one on are guesses that still need correcting. 0 if there are none.

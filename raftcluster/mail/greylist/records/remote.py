@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from typing import Any, Final, cast
+from operator import attrgetter
+from typing import Any, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.private import internals
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.machine.record import HEAD, NODE
@@ -17,6 +17,7 @@ from raftcluster.mail.greylist.records.api import RecordRows, Records, shown_sel
 from raftcluster.mail.greylist.records.record_file import Format, exported, loaded, shown
 
 CALLS: Final = CallTable()
+_ROWS: Final = attrgetter("backend.records")
 
 
 def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], Value]) -> dict[str, Value]:
@@ -29,10 +30,6 @@ def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], V
     raise invalid("why", why, "give [detail, author, reason]")
 
 
-def _rows(extension: Any) -> RecordRows:
-    return internals(cast(Records, extension.greylist.records))
-
-
 class RemoteRecordRows(ApiPart):
     """`RecordRows` in another process."""
 
@@ -40,16 +37,16 @@ class RemoteRecordRows(ApiPart):
         "greylist.records.acts",
         RecordRows.acts,
         is_brief=True,
-        part=_rows,
+        part=_ROWS,
         right="change",
     )[0]
-    page = CALLS.call("greylist.records.page", RecordRows.page, part=_rows, right="change")[0]
-    header = CALLS.call("greylist.records.header", RecordRows.header, is_brief=True, part=_rows, right="change")[0]
+    page = CALLS.call("greylist.records.page", RecordRows.page, part=_ROWS, right="change")[0]
+    header = CALLS.call("greylist.records.header", RecordRows.header, is_brief=True, part=_ROWS, right="change")[0]
     put = CALLS.call(
-        "greylist.records.put", RecordRows.put, is_brief=True, restrict=_with_real_author, part=_rows, right="change"
+        "greylist.records.put", RecordRows.put, is_brief=True, restrict=_with_real_author, part=_ROWS, right="change"
     )[0]
     put_clients = CALLS.call(
-        "greylist.records.put_clients", RecordRows.put_clients, is_brief=True, part=_rows, right="change"
+        "greylist.records.put_clients", RecordRows.put_clients, is_brief=True, part=_ROWS, right="change"
     )[0]
 
     def show_here(self, after: str, named: dict[str, str | None]) -> dict[str, Any]:
@@ -78,7 +75,7 @@ class RemoteRecords(ApiPart):
 
     def export(self, form: Format = "jsonl") -> Iterator[str]:
         """Return the lines of a file with all records that have not expired, as `Records.export` does."""
-        return exported(self._internals.header(), self._internals.page, form)
+        return exported(self._backend.header(), self._backend.page, form)
 
     @draws_one_id
     def load(
@@ -91,10 +88,15 @@ class RemoteRecords(ApiPart):
         progress: Callable[[str], None] | None = None,
     ) -> dict[str, Value]:
         """Read an export file in this process and import its records, as `Records.load` does."""
-        return loaded(path, self._internals.header(), self._internals.put, author, reason, strict, progress)
+        return loaded(path, self._backend.header(), self._backend.put, author, reason, strict, progress)
 
     aload = twin(load)
 
     @property
-    def _internals(self) -> RemoteRecordRows:
+    def _backend(self) -> RemoteRecordRows:
         return RemoteRecordRows(self._client)
+
+
+def stored_rows(records: Records | RemoteRecords) -> RecordRows | RemoteRecordRows:
+    """Return the rows behind the records of a greylist that an application has passed to `move_in`."""
+    return records._backend  # noqa: SLF001

@@ -19,9 +19,9 @@ third. Stage 4 passes the second verdict on, and queries DNS about the third mai
 the sender's domain, the mail is re-run with that domain as its pool, because another host of the pool may have tried
 before. Stage 5 delivers each of the three answers as soon as it is final.
 
-Mails reach `Pipeline.prepare` and `Pipeline.start` from the policy server, or from `Greylist._submit`, which serves all
-calls of the library and of workers. `check_many` aborts between the two if a mail is invalid, so that it checks either
-all mails or none.
+Mails reach `Pipeline.prepare` and `Pipeline.start` from the policy server, or from `GreylistBackend.submit`, which
+serves all calls of the library and of workers. `check_many` aborts between the two if a mail is invalid, so that it
+checks either all mails or none.
 
 The stages have these helpers:
 

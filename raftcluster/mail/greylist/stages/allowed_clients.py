@@ -38,8 +38,8 @@ LATE_SECONDS: Final = 3.0
 class AllowedClients:
     """The keys of the clients that this node believes to be allowed. May be used from any thread."""
 
-    def __init__(self, host: Host, machine: str, brief_reads: BriefReads | None = None) -> None:
-        self._brief_reads = brief_reads or BriefReads()
+    def __init__(self, host: Host, machine: str, brief_reads: BriefReads) -> None:
+        self._brief_reads = brief_reads
         self._host = host
         self._machine = machine
         # Never held while waiting for the tick thread.

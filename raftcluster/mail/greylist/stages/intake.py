@@ -7,7 +7,7 @@ from the verdict: it enforces its own deadline, and logs what it actually answer
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.machine.check import Mail
@@ -21,12 +21,6 @@ from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
 from raftcluster.mail.greylist.verdict import Verdict
 
 _PROBE_MAIL: Final = Mail("192.0.2.1", "unknown", "probe@raftcluster.invalid", "probe@raftcluster.invalid", None)
-
-
-class _IntakeOwner(Protocol):
-    """A `Greylist`, which keeps its intake in a private attribute because its public names are released API."""
-
-    _intake: CheckIntake
 
 
 class CheckIntake:
@@ -47,7 +41,7 @@ class CheckIntake:
         count_unanswered: CountUnanswered,
         durations: Latencies,
     ) -> None:
-        """Wrap the pipeline of one `Greylist`.
+        """Wrap the pipeline of one `GreylistBackend`.
 
         `catch_up` returns the settings for a check.
         """
@@ -62,11 +56,6 @@ class CheckIntake:
         """Callback that counts requests that received no verdict, given the reason and their number."""
         self.durations = durations
         """The durations of all of the node's checks. A caller of `submit` records its own here."""
-
-    @staticmethod
-    def of(greylist: _IntakeOwner) -> CheckIntake:
-        """Return the intake of a `Greylist`."""
-        return greylist._intake  # noqa: SLF001 - See `_IntakeOwner`.
 
     @property
     def knows_settings(self) -> bool:

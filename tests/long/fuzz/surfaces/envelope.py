@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.envelope.client_names import pool_of
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
@@ -14,6 +13,7 @@ from raftcluster.mail.policy import protocol
 from raftcluster.mail.policy.protocol import Parser, response, to_action, to_mail
 from tests.long.fuzz import bounds
 from tests.long.fuzz.source import Source
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
 
 VALUE_BYTES: Final = protocol.POLICY_LINE_BYTES - len("helo_name=")
@@ -58,7 +58,7 @@ def run(data: bytes) -> None:
 
 def greylisted(settings: dict, client: bytes, name: bytes, sender: bytes, recipient: bytes, helo: bytes) -> None:
     """Raise unless the mail is deferred, within `MAIL_CALLS`."""
-    greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]))
+    greylist = make_greylist(LocalHost([GreylistMachine(), ListsMachine()]))
     greylist.configure({"exempt_roles": False, **settings})
     greylist.lists.add("allow", "sender", r"/^nobody\d+@partner\.example$/")
     greylist.check(client="198.51.100.1", sender="a@b", recipient="c@d")

@@ -20,6 +20,7 @@ from raftcluster.mail.policy.protocol import (
     to_mail,
 )
 from tests.long.fuzz.source import Source
+from tests.support.builders import make_greylist
 from tests.support.local_host import LocalHost
 
 RCPT = b"request=smtpd_access_policy\nprotocol_state=RCPT\n"
@@ -57,7 +58,7 @@ def run(data: bytes) -> None:
         [only] = whole
         assert not problem
         assert request == (to_mail(only) or only)
-    greylist = Greylist(LocalHost([GreylistMachine(), ListsMachine()]))
+    greylist = make_greylist(LocalHost([GreylistMachine(), ListsMachine()]))
     for attributes in whole:
         _answer(greylist, attributes)
 
