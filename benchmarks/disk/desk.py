@@ -37,7 +37,7 @@ def write_logs(hosts: list[RentedHost], population: Population) -> None:
         return now - 60 * age, "policy", mail, KNOWN if number in population.passed else NEW, ""
 
     for host in hosts:
-        with closing(Appender(host.path / FOLDER, MailLogSettings())) as log:
+        with closing(Appender(host.path / FOLDER, MailLogSettings(), is_date_certain=lambda: True)) as log:
             for age in range(LOGGED_MINUTES, 0, -1):
                 half = CHECKS_A_MINUTE // len(hosts) // 2
                 numbers = random.choices(waiting, k=half) + random.choices(population.passed, k=half)

@@ -26,7 +26,7 @@ class _Problem(NamedTuple):
 class WorkerProblems:
     """The latest error of each worker. Times are in seconds on a monotonic clock. Thread-safe."""
 
-    def __init__(self, on_progress: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, on_progress: Callable[[], None]) -> None:
         """Create an empty record. `on_progress` is called whenever a worker reports its revision."""
         self._on_progress = on_progress
         self._newest_applied = 0

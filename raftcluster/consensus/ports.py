@@ -32,19 +32,19 @@ class Ports:
     """Return this host's wall clock in milliseconds."""
     random: Random
     """The source of all of the replica's random numbers, so that a simulation can reproduce a run."""
-    flush: Callable[[], None] = lambda: None
+    flush: Callable[[], None]
     """Send the queued messages now. The replica calls this before lengthy work."""
-    is_receiving: Callable[[], bool] = lambda: False
+    is_receiving: Callable[[], bool]
     """Return True while a long message is arriving, which may delay the heartbeats behind it."""
-    advanced_ms: Callable[[], int] = lambda: 0
+    advanced_ms: Callable[[], int]
     """Return the total of the jumps in cluster time that a test has requested, in milliseconds.
 
     The total must be equal on all nodes. It is added only to entry stamps and to the time that reads see, so the clock
     values that the nodes exchange do not jump.
     """
-    round_trip: Callable[[str], float] = lambda peer: 0.0
+    round_trip: Callable[[str], float]
     """Return the round-trip time to a peer in seconds, or 0 if it is unknown."""
-    has_received: Callable[[str, float], bool] = lambda peer, sent_until: True
+    has_received: Callable[[str, float], bool]
     """Return True once a peer has read all that was sent to it before `sent_until`, and its replies have arrived."""
 
 

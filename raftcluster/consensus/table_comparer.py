@@ -98,7 +98,7 @@ class TableComparer:
         self,
         replica: Replica,
         dispatcher: Dispatcher,
-        on_disagreement: Callable[[Disagreement], None] = lambda disagreement: None,
+        on_disagreement: Callable[[Disagreement], None],
         disabled: Collection[str] = (),
     ) -> None:
         """Attach to `replica` and `dispatcher`. Tests pass names from `CHECKS` in `disabled` to turn them off.

@@ -101,7 +101,7 @@ class ClusterDestruction:
         quorum: Callable[[], Quorum],
         answered_since: Callable[[float], frozenset[str]],
         on_destroyed: Callable[[], None],
-        notes: Callable[[], Sequence[str]] = tuple,
+        notes: Callable[[], Sequence[str]],
         divisibles: Sequence[Divisible] = (),
     ) -> None:
         """Store the parts of the node that the destruction needs.

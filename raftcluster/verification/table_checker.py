@@ -69,7 +69,7 @@ class TableChecker:
         log: Log,
         inspectors: Mapping[str, Inspect],
         rest: Callable[[float], None],
-        has_consistent_results: Callable[[], bool] = lambda: True,
+        has_consistent_results: Callable[[], bool],
     ) -> None:
         """Prepare the checker.
 

@@ -160,7 +160,7 @@ def test_node_reports_the_revision_applied_by_its_workers(node, worker):
 
 
 def test_progress_report_ignores_dead_workers():
-    problems = WorkerProblems()
+    problems = WorkerProblems(on_progress=lambda: None)
     problems.note(0, "ended", "", 1)
     problems.note(0, "failing", "error", 2)
     problems.note(0, "working", "", 3)
@@ -177,7 +177,7 @@ def test_get_returns_the_default_for_a_missing_key(worker, default):
 
 
 def test_errors_from_dead_workers_do_not_accumulate():
-    problems = WorkerProblems()
+    problems = WorkerProblems(on_progress=lambda: None)
     for number in range(2 * KEPT_WORKERS):
         problems.note(0, f"dead {number}", f"error {number}")
     assert len(problems.texts(0)) == KEPT_WORKERS

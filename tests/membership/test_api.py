@@ -19,6 +19,8 @@ from raftcluster.transport.certificates import Token, certificate_hash
 from tests.support.certificate_simulator import joined_by
 from tests.support.local_host import LocalHost
 
+make_certs = partial(Certs, hello=lambda: {"schema": {}})
+
 
 @pytest.fixture(scope="module")
 def genesis(tmp_path_factory: pytest.TempPathFactory) -> bytes:
@@ -40,7 +42,7 @@ def code(error: pytest.ExceptionInfo[Rejected]) -> str:
 
 def test_api_calls_raise_unavailable_before_the_cluster_is_initialized() -> None:
     empty = LocalHost([ClusterMachine()])
-    members, certs = Members(empty), Certs(empty)
+    members, certs = Members(empty), make_certs(empty)
     calls: list[Callable[[], object]] = [
         members.facts,
         certs.show,
@@ -85,7 +87,7 @@ def test_first_member_is_a_voter(host: LocalHost) -> None:
 def test_invite_creates_a_revocable_token(host: LocalHost) -> None:
     token = Members(host).invite("MX2.Example.ORG.", ttl_s=90.2)
     assert Token.parse(str(token)) == token
-    assert token.root_hash == certificate_hash(Certs(host).show().root)
+    assert token.root_hash == certificate_hash(make_certs(host).show().root)
     (row,) = Tokens(host).list()
     assert (row.name, row.public_key, row.used_by) == ("mx2.example.org", token.public_key(), None)
     assert row.expires == host.now + 91_000, "rounded up to whole seconds"
@@ -102,25 +104,25 @@ def test_invite_creates_a_revocable_token(host: LocalHost) -> None:
 
 def test_token_issued_during_a_rotation_pins_the_active_root_certificate(host: LocalHost) -> None:
     """The token names the root in force; the chain of manifests leads from it to the next one."""
-    Certs(host).rotate()
+    make_certs(host).rotate()
     token = Members(host).invite("mx2.example.org")
-    assert token.root_hash == bytes.fromhex(Certs(host).show().root_hash)
-    pending = Certs(host).show().pending
+    assert token.root_hash == bytes.fromhex(make_certs(host).show().root_hash)
+    pending = make_certs(host).show().pending
     assert pending is not None
     assert pending.phase == "collect"
 
 
 def test_second_concurrent_certificate_rotation_is_refused(host: LocalHost) -> None:
-    shown = Certs(host).show()
+    shown = make_certs(host).show()
     assert shown.generation == 1
     assert shown.pending is None
     (row,) = shown.certificates
     assert row.name == "mx1.example.org"
     assert bytes.fromhex(row.pin) == Members(host).list()[0].pins[0]
     assert 89 < (row.not_after - row.not_before) / 86_400 < 91
-    Certs(host).rotate()
+    make_certs(host).rotate()
     with pytest.raises(TryAgain) as caught:
-        Certs(host).rotate()
+        make_certs(host).rotate()
     assert code(caught) == "generation-under-way"
     assert caught.type is TryAgain
 

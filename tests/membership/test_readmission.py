@@ -59,7 +59,7 @@ def test_joining_node_waits_until_its_certificate_is_trusted(monkeypatch: pytest
 
     monkeypatch.setattr(readmission, "request_chain", lambda *asked, **more: CHAIN)
     monkeypatch.setattr(readmission, "dial_rooted", dial_rooted)
-    client = ReadmissionClient(cast(Keystore, FakeKeystore()), {})
+    client = ReadmissionClient(cast(Keystore, FakeKeystore()), {}, origin=lambda: "", is_stopping=lambda: False)
     assert client.attempt([PEER], presented) is None
     assert dialled == [b"root-1"], "what the members show"
     answer = {"refused": Removed.code, "text": "n2 was removed", "remedy": ""}

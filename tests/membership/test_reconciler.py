@@ -79,8 +79,8 @@ class Founder:
         self.links = RecordedLinks()
         self.reconciler = Reconciler(
             self.host, self.directory, self.keystore, cast(Links, self.links), self.host,
-            destruction_recorder=DestructionRecorder(self.directory, self.keystore, self.host.id, recorder),
-            on_destroyed=lambda: self.end("destroyed"), on_removed=lambda: self.end("removed"), hello=ABOUT,
+            destruction_recorder=DestructionRecorder(self.directory, self.keystore, self.host.id, recorder, sync=lambda: None),
+            on_destroyed=lambda: self.end("destroyed"), on_removed=lambda: self.end("removed"), hello=ABOUT, prepare_report=lambda: True, on_renamed=lambda name: None,
         )  # fmt: skip
         self.ended: list[str] = []
         self.problem: Exception | None = None

@@ -18,7 +18,16 @@ class ObjectHost(LocalHost):
         machines = [kind() for kind in kinds]
         super().__init__(machines)
         schemas, members = {each.name: each.schema for each in machines}, ({self.id: "mx1"}, 1)
-        self._objects = Objects(self, self, machines, lambda: schemas, lambda consistency: members, lambda: True)
+        self._objects = Objects(
+            self,
+            self,
+            machines,
+            lambda: schemas,
+            lambda consistency: members,
+            lambda: True,
+            has_safe_defaults=lambda: True,
+            has_consistent_results=lambda: True,
+        )
         self._objects.announce()
 
     def advance(self, seconds: float) -> None:
@@ -81,7 +90,16 @@ def reopened(host: ObjectHost, *kinds: Any) -> ObjectHost:
     later.tables = host.tables
     machines = [kind() for kind in kinds]
     schemas = {machines[0].name: machines[0].schema}
-    later._objects = Objects(later, later, machines, lambda: schemas, lambda _: ({later.id: "mx1"}, 1), lambda: True)
+    later._objects = Objects(
+        later,
+        later,
+        machines,
+        lambda: schemas,
+        lambda _: ({later.id: "mx1"}, 1),
+        lambda: True,
+        has_safe_defaults=lambda: True,
+        has_consistent_results=lambda: True,
+    )
     later._objects.check(later.tables.__getitem__)
     later._objects.announce()
     return later

@@ -65,6 +65,11 @@ class LightNode:
             boot=lambda: scheduler.time * 1000,
             wall=lambda: scheduler.time * 1000,
             random=Random(scheduler.random.getrandbits(64)),
+            flush=lambda: None,
+            is_receiving=lambda: False,
+            advanced_ms=lambda: 0,
+            round_trip=lambda peer: 0.0,
+            has_received=lambda peer, sent_until: True,
         )
         stores = self.disk.log, self.disk.tables
         self.replica = Replica(

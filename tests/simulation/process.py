@@ -140,6 +140,10 @@ class Process:
             wall=self.wall,
             random=Random(scheduler.random.getrandbits(64)),
             round_trip=partial(self.network.round_trip, self.name),
+            flush=lambda: None,
+            is_receiving=lambda: False,
+            advanced_ms=lambda: 0,
+            has_received=lambda peer, sent_until: True,
         )
         self.checker.on_start(self)
         scheduler.rate, scheduler.offset = self.rate, self._offset

@@ -464,6 +464,11 @@ class GuardedCluster(ScriptedCluster):
             boot=lambda: self.clock.now * 1000,
             wall=lambda: self.clock.now * 1000,
             random=Random(f"{node} {self.clock.now}"),
+            flush=lambda: None,
+            is_receiving=lambda: False,
+            advanced_ms=lambda: 0,
+            round_trip=lambda peer: 0.0,
+            has_received=lambda peer, sent_until: True,
         )
         timing = Timing(heartbeat=0.1, election_min=0.4, election_max=1.4, check_quorum=30.0, checkpoint=10**9)
         self.nodes[node] = Replica(

@@ -109,13 +109,22 @@ class MembershipNode:
         self.host = FakeRaftHost(engine, self.id)
         trust = self.keystore.trust()
         identity, roots = self.keystore.identity(trust.presented), self.keystore.roots(trust.trusted)
-        self.admission = Admission(self.host, clock=lambda: time.time() + clock_skew_s)
+        self.admission = Admission(
+            self.host,
+            clock=lambda: time.time() + clock_skew_s,
+            on_refused=lambda code, address, reason: None,
+            catching_up=tuple,
+            hash_seed=lambda: None,
+            inventory=dict,
+        )
         self.about = about = {"product": node["product"], "schema": SCHEMA}
         self.mesh = Mesh(identity, roots, tuple(node["listen"]), about)
         self.destroyed = threading.Event()
         self.removed = threading.Event()
         self.recorder = Recorder(EventLog(self.directory.events), node, SystemLog(None, None))
-        self.destruction_recorder = DestructionRecorder(self.directory, self.keystore, self.id, self.recorder)
+        self.destruction_recorder = DestructionRecorder(
+            self.directory, self.keystore, self.id, self.recorder, sync=lambda: None
+        )
         self.reconciler = self._reconciler()
         self.ups: list[str] = []
         self.downs: list[Down] = []
@@ -146,7 +155,7 @@ class MembershipNode:
         return Reconciler(
             self.host, self.directory, self.keystore, self.mesh, self.host,
             destruction_recorder=self.destruction_recorder, on_destroyed=self.destroyed.set,
-            on_removed=self.removed.set, hello=self.about, interval_s=0.1,
+            on_removed=self.removed.set, hello=self.about, interval_s=0.1, prepare_report=lambda: True, on_renamed=lambda name: None,
         )  # fmt: skip
 
     def _poll(self) -> None:

@@ -58,11 +58,20 @@ class LocalNode:
         self.greylist = make_greylist(self.host)
         self.lease = make_leases(self.host)
         self.notifications = make_notifications(self.host)
-        self._objects = Objects(self.host, self.host, (), dict, lambda _: ({}, 0), lambda: True)
+        self._objects = Objects(
+            self.host,
+            self.host,
+            (),
+            dict,
+            lambda _: ({}, 0),
+            lambda: True,
+            has_safe_defaults=lambda: True,
+            has_consistent_results=lambda: True,
+        )
         self.quarantine = make_quarantine(self.host)
         self.members = Members(self.host)
         self.tokens = Tokens(self.host)
-        self.certs = Certs(self.host)
+        self.certs = Certs(self.host, hello=lambda: {"schema": {}})
         self.teardown = LocalTeardown(self.id)
         self.backups = ScheduledBackups(
             BackupScheduler(backend_of(self.config.local), "test", lambda with_mail: iter(()), ())

@@ -53,6 +53,7 @@ class ThreeReplicas:
             self.cluster.logs[node],
             {"engine": inspect_row},
             no_rest,
+            has_consistent_results=lambda: True,
         )
         replica.observer.on_applied = lambda entry, machines: checker.on_applied(entry[1])
         return checker
@@ -218,7 +219,12 @@ def test_canceling_one_verification_does_not_affect_another() -> None:
         raise Unavailable("there is none")
 
     checker = TableChecker(
-        lambda index: (MARK + other, index, 1), image, ThreeReplicas().cluster.logs["n1"], {}, no_rest
+        lambda index: (MARK + other, index, 1),
+        image,
+        ThreeReplicas().cluster.logs["n1"],
+        {},
+        no_rest,
+        has_consistent_results=lambda: True,
     )
     staying, leaving = checker.check(MARK, None), checker.check(other, None)
     assert next(staying) == next(leaving) == {"armed": True}

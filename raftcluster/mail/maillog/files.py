@@ -130,9 +130,7 @@ def entries(folder: Path, since: float = 0.0, after: int = 0) -> Iterator[MailLo
 class Appender:
     """The sole writer of a log folder. Only one thread at a time may use it. Raises `OSError` if the disk fails."""
 
-    def __init__(
-        self, folder: Path, settings: MailLogSettings, is_date_certain: Callable[[], bool] = lambda: True
-    ) -> None:
+    def __init__(self, folder: Path, settings: MailLogSettings, is_date_certain: Callable[[], bool]) -> None:
         """Open the log in `folder`, and sync its newest file. Nothing is created before the first `append`.
 
         No file is deleted for its age unless `is_date_certain` reports that the wall clock can be trusted.

@@ -62,9 +62,9 @@ class MailLogWriter(Background):
         folder: Path,
         settings: MailLogSettings,
         *,
-        on_durable: Callable[[], None] = lambda: None,
+        on_durable: Callable[[], None],
         free_bytes: Callable[[Path], int] = free_bytes,
-        is_date_certain: Callable[[], bool] = lambda: True,
+        is_date_certain: Callable[[], bool],
     ) -> None:
         """Prepare to write to `folder`. Raises `OSError` if its files cannot be read.
 

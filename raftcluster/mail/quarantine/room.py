@@ -62,9 +62,7 @@ class StoreRoom(Background):
     thread.
     """
 
-    def __init__(
-        self, host: Host, store: MessageStore, limits_of_others: Callable[[], Mapping[str, int]] = dict
-    ) -> None:
+    def __init__(self, host: Host, store: MessageStore, limits_of_others: Callable[[], Mapping[str, int]]) -> None:
         """Prepare to monitor `store`. `limits_of_others` returns the other hosts' size limits, by host name."""
         super().__init__("room", first_pause=EVICTION_SECONDS, postpone_seconds=EVICTION_SECONDS)
         self._host = host

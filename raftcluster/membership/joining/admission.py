@@ -82,14 +82,14 @@ class Admission:
         host: Host,
         *,
         clock: Callable[[], float] = time.time,
-        on_refused: Callable[[str, str, str], None] = lambda code, address, reason: None,
+        on_refused: Callable[[str, str, str], None],
         answer: Callable[[TlsStream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
         quorum: Callable[[], Quorum] | None = None,
-        catching_up: Callable[[], Collection[str]] = tuple,
+        catching_up: Callable[[], Collection[str]],
         form: Callable[[TlsStream, bytes, Value], None] | None = None,
-        hash_seed: Callable[[], bytes | None] = lambda: None,
-        inventory: Callable[[], comparison.Inventory] = dict,
+        hash_seed: Callable[[], bytes | None],
+        inventory: Callable[[], comparison.Inventory],
     ) -> None:
         """Connect to the rest of the node through callbacks.
 

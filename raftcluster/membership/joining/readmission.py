@@ -56,9 +56,9 @@ class ReadmissionClient:
         keystore: Keystore,
         hello: Mapping[str, Any],
         *,
-        origin: Callable[[], str] = lambda: "",
+        origin: Callable[[], str],
         resolve: Resolve | None = None,
-        is_stopping: Callable[[], bool] = lambda: False,
+        is_stopping: Callable[[], bool],
     ) -> None:
         """Set up the client. `origin` returns the local address to connect from, on which this node also listens."""
         self._origin = origin

@@ -45,7 +45,7 @@ class DestructionRecorder:
         keystore: Keystore,
         node_id: str,
         recorder: Recorder,
-        sync: Callable[[], object] = lambda: None,
+        sync: Callable[[], object],
         software: str = "",
         divisibles: Sequence[Divisible] = (),
     ) -> None:

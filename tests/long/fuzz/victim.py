@@ -49,6 +49,11 @@ class Victim:
             boot=lambda: self.now * 1000,
             wall=lambda: self.now * 1000,
             random=Random(1),
+            flush=lambda: None,
+            is_receiving=lambda: False,
+            advanced_ms=lambda: 0,
+            round_trip=lambda peer: 0.0,
+            has_received=lambda peer, sent_until: True,
         )
         self.replica = Replica(
             ME,

@@ -79,7 +79,7 @@ def log_old_deferral(node: Served, sender: str, recipient: str) -> None:
     """Begin the node's mail log with a deferral of three days ago."""
     entry = MailLogEntry(time.time() - 3 * 86_400, REJECTED, "192.0.2.25", sender=sender, recipient=recipient)
     assert node.stop() == 0
-    with closing(Appender(node.directory / FOLDER, MailLogSettings())) as log:
+    with closing(Appender(node.directory / FOLDER, MailLogSettings(), is_date_certain=lambda: True)) as log:
         log.append([entry._replace(client_name="mail.notary.example")])
     node.start()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,8 @@ from raftcluster.mail.maillog.settings import MailLogSettings
 
 SMALL = MailLogSettings(file_bytes=64 * 1024, keep_bytes=256 * 1024)
 MAIL = Mail("192.0.2.7", "mx.example.net", "a@example.net", b"b@example.org", "1f.2", False, False, "mx.helo")
+
+make_appender = partial(Appender, is_date_certain=lambda: True)
 
 
 def entry(number: int, moment: float | None = None) -> MailLogEntry:
@@ -137,12 +140,12 @@ def test_unknown_fields_from_a_newer_release_are_ignored() -> None:
 
 
 def test_sequence_numbers_continue_across_rotation_and_restart(tmp_path: Path) -> None:
-    appender = Appender(tmp_path / "log", SMALL)
+    appender = make_appender(tmp_path / "log", SMALL)
     assert files.files(tmp_path / "log") == []
     assert numbers(tmp_path / "log") == []
     fill(appender, 1_000)
     appender.close()
-    again = Appender(tmp_path / "log", SMALL)
+    again = make_appender(tmp_path / "log", SMALL)
     fill(again, 1_000)
     assert numbers(tmp_path / "log") == list(range(1, 2_001))
     names = [each.first for each in files.files(tmp_path / "log")]
@@ -152,14 +155,14 @@ def test_sequence_numbers_continue_across_rotation_and_restart(tmp_path: Path) -
 
 
 def test_torn_line_is_truncated_on_reopen(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1), entry(2)])
     appender.close()
     path = files.files(tmp_path)[0].path
     with path.open("ab") as file:
         file.write(b'{"sequence":3,"time":1')
     assert numbers(tmp_path) == [1, 2]
-    again = Appender(tmp_path, SMALL)
+    again = make_appender(tmp_path, SMALL)
     again.append([entry(3)])
     again.close()
     assert numbers(tmp_path) == [1, 2, 3]
@@ -168,13 +171,13 @@ def test_torn_line_is_truncated_on_reopen(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("tail", [bytes(300_000), bytes(300_000) + b'est":1}\n'])
 def test_sequence_numbers_continue_after_a_power_failure(tmp_path: Path, tail: bytes) -> None:
-    appender = Appender(tmp_path, MailLogSettings())
+    appender = make_appender(tmp_path, MailLogSettings())
     appender.append([entry(1), entry(2)])
     appender.close()
     with files.files(tmp_path)[0].path.open("ab") as file:
         file.write(tail)
     assert files.last_sequence(tmp_path) == 2
-    again = Appender(tmp_path, MailLogSettings())
+    again = make_appender(tmp_path, MailLogSettings())
     again.append([entry(3)])
     again.close()
     assert numbers(tmp_path) == [1, 2, 3]
@@ -185,7 +188,7 @@ def fail(*_: Any) -> Any:
 
 
 def test_failed_directory_sync_is_retried_on_the_next_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1)])
     synced = list[Path]()
     with monkeypatch.context() as patch:
@@ -208,7 +211,7 @@ def test_entry_appended_after_a_partial_write_is_readable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int
 ) -> None:
     """The next file would have the same name if the partial line were its first."""
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     if before:
         appender.append([entry(1)])
     write = os.write
@@ -232,7 +235,7 @@ def test_entry_appended_after_a_partial_write_is_readable(
 @pytest.mark.parametrize("again", [False, True])
 def test_appender_starts_a_new_file_after_a_rename(tmp_path: Path, again: bool) -> None:
     """logrotate renames the file, and may create an empty one in its place."""
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1)])
     path = files.files(tmp_path)[0].path
     path.rename(tmp_path / f"{path.name}-20261129")
@@ -245,7 +248,7 @@ def test_appender_starts_a_new_file_after_a_rename(tmp_path: Path, again: bool) 
 
 
 def test_logging_continues_after_the_log_file_is_deleted(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1)])
     files.files(tmp_path)[0].path.unlink()
     appender.sync()
@@ -256,7 +259,7 @@ def test_logging_continues_after_the_log_file_is_deleted(tmp_path: Path) -> None
 
 def test_failed_close_does_not_close_the_descriptor_twice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After `close` the descriptor may belong to another file."""
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1)])
     close = os.close
 
@@ -274,18 +277,18 @@ def test_failed_close_does_not_close_the_descriptor_twice(tmp_path: Path, monkey
 
 
 def test_existing_log_file_is_synced_on_reopen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1)])
     appender.close()
     synced: list[str] = []
     monkeypatch.setattr(os, "fdatasync", lambda descriptor: synced.append(os.readlink(f"/proc/self/fd/{descriptor}")))
-    assert Appender(tmp_path, SMALL).last == 1
+    assert make_appender(tmp_path, SMALL).last == 1
     assert synced == [str(files.files(tmp_path)[0].path)]
 
 
 @pytest.mark.slow
 def test_log_position_lookup_uses_binary_search(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, MailLogSettings())
+    appender = make_appender(tmp_path, MailLogSettings())
     fill(appender, 20_000)
     path = files.files(tmp_path)[0].path
     assert path.stat().st_size > 1024**2
@@ -313,7 +316,7 @@ def test_sequence_number_at_a_block_boundary_is_read_correctly(tmp_path: Path, m
 
 
 def test_pagination_returns_every_entry_once_in_order(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     fill(appender, 2_000)
     after, seen, pages = 0, list[int](), 0
     while True:
@@ -328,7 +331,7 @@ def test_pagination_returns_every_entry_once_in_order(tmp_path: Path) -> None:
 
 
 def test_since_filter_excludes_older_entries(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(number, 1_000.0 + number) for number in range(500)])
     os.utime(files.files(tmp_path)[0].path, (1_500.0, 1_500.0))
     assert numbers(tmp_path, since=1_490.0) == list(range(491, 501))
@@ -340,7 +343,7 @@ def test_since_filter_excludes_older_entries(tmp_path: Path) -> None:
 def test_reading_one_page_does_not_scan_the_whole_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Reading a file of 1 GiB would take too long for one page."""
     monkeypatch.setattr(files, "MAILLOG_SCAN_BYTES", 1_000)
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(number, 1_000.0 + number) for number in range(100)])
     page = files.page(tmp_path, 0, since=1_099.0)
     assert page.lines == []
@@ -351,7 +354,7 @@ def test_reading_one_page_does_not_scan_the_whole_log(tmp_path: Path, monkeypatc
 
 
 def test_oldest_files_are_deleted_when_the_log_exceeds_the_size_limit(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     fill(appender, 10_000)
     total = sum(each.path.stat().st_size for each in files.files(tmp_path))
     assert total <= SMALL.keep_bytes + SMALL.file_bytes + 8_192
@@ -365,7 +368,7 @@ def test_oldest_files_are_deleted_when_the_log_exceeds_the_size_limit(tmp_path: 
 
 
 def test_sequence_numbers_continue_after_old_files_are_deleted(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1), entry(2)])
     old = time.time() - 31 * 86_400
     os.utime(files.files(tmp_path)[0].path, (old, old))
@@ -373,7 +376,7 @@ def test_sequence_numbers_continue_after_old_files_are_deleted(tmp_path: Path) -
     assert numbers(tmp_path) == []
     assert [each.first for each in files.files(tmp_path)] == [3]
     appender.close()
-    again = Appender(tmp_path, SMALL)
+    again = make_appender(tmp_path, SMALL)
     again.append([entry(3)])
     assert numbers(tmp_path) == [3]
     again.close()
@@ -381,13 +384,13 @@ def test_sequence_numbers_continue_after_old_files_are_deleted(tmp_path: Path) -
 
 def test_append_succeeds_when_an_expired_file_contains_only_a_torn_line(tmp_path: Path) -> None:
     """The next file would have the same name."""
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1), entry(2)])
     appender.close()
     (tmp_path / f"{3:020}.jsonl").write_bytes(b'{"sequence":3,"ti')
     for each in files.files(tmp_path):
         os.utime(each.path, (1.0, 1.0))
-    again = Appender(tmp_path, SMALL)
+    again = make_appender(tmp_path, SMALL)
     again.retain()
     again.append([entry(3)])
     assert numbers(tmp_path) == [3]
@@ -396,7 +399,7 @@ def test_append_succeeds_when_an_expired_file_contains_only_a_torn_line(tmp_path
 
 
 def test_skipped_sequence_numbers_are_not_reused(tmp_path: Path) -> None:
-    appender = Appender(tmp_path, SMALL)
+    appender = make_appender(tmp_path, SMALL)
     appender.append([entry(1)])
     appender.append([entry(2)], missing=40)
     assert numbers(tmp_path) == [1, 42]

@@ -26,7 +26,7 @@ class LogSource:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.silent = folder, ""
-        self.appender = Appender(folder, MailLogSettings())
+        self.appender = Appender(folder, MailLogSettings(), is_date_certain=lambda: True)
         self.asked = 0
 
     def write(self, *moments: float) -> None:

@@ -50,7 +50,13 @@ class Disk:
         self.folder, self.space = folder, 2**40
         self.free, self.reached = threading.Event(), threading.Event()
         self.free.set()
-        self.writer = MailLogWriter(folder, MailLogSettings(), free_bytes=lambda _: self.space)
+        self.writer = MailLogWriter(
+            folder,
+            MailLogSettings(),
+            free_bytes=lambda _: self.space,
+            on_durable=lambda: None,
+            is_date_certain=lambda: True,
+        )
 
     def put(self, number: int) -> None:
         entry: Any = BlockingEntry(self, number)

@@ -407,7 +407,7 @@ def test_release_succeeds_even_if_a_read_fails_after_delivery(
             monkeypatch.setattr(host, "query", unavailable)
         return "250 taken"
 
-    with closing(AloneReleases(host, cast(LocalStore, MemoryRows()))) as alone:
+    with closing(AloneReleases(host, cast(LocalStore, MemoryRows()), is_merging=lambda: False)) as alone:
         application = MailApplication(host, alone=alone)
         application.quarantine.attach(KEY, application.open, accept)
         ident = application.capture(lifetime=60.0)

@@ -142,7 +142,7 @@ def test_shorter_retention_spares_an_explicit_lifetime(site: WatchedQuarantine, 
 def test_retention_change_updates_all_messages_even_in_an_idle_cluster(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(501)]
     site.quarantine.configure({"retention": "60d"})
-    StoreRoom(site.host, store_with(tmp_path, [], 1)).apply_retention()
+    StoreRoom(site.host, store_with(tmp_path, [], 1), limits_of_others=dict).apply_retention()
     newest = site.quarantine.show(ids[-1])
     assert newest.expires - newest.captured == 60 * DAY
 
@@ -214,7 +214,7 @@ def test_full_quarantine_evicts_only_enough_messages_to_make_room(site: WatchedQ
     ids = [site.hold() for _ in range(25)]
     site.claim(ids[0])
     store = store_with(tmp_path, ids, 25)
-    room = StoreRoom(site.host, store)
+    room = StoreRoom(site.host, store, limits_of_others=dict)
     room.make_room(0, 1.0)
     assert site.held() == ids
     assert "when_full=evict" in room.alarm()
@@ -229,7 +229,7 @@ def test_full_quarantine_evicts_only_enough_messages_to_make_room(site: WatchedQ
 def test_undersized_host_does_not_evict_existing_mail(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(10)]
     site.quarantine.configure({"when_full": "evict"})
-    room = StoreRoom(site.host, store_with(tmp_path, ids[-3:], 3))
+    room = StoreRoom(site.host, store_with(tmp_path, ids[-3:], 3), limits_of_others=dict)
     room.make_room(0, 1.0)
     assert site.held() == ids
     assert "lacks the oldest messages" in room.alarm()

@@ -209,7 +209,14 @@ def _request(source: Source) -> None:
         host.propose("cluster", ["rotate", "tx", [], True])
     talk = _ScriptedStream([])
     talk.answers = iter(_asked(source, talk))
-    Admission(host, clock=lambda: NOW_MS / 1000).join(cast("TlsStream", talk))
+    Admission(
+        host,
+        clock=lambda: NOW_MS / 1000,
+        on_refused=lambda code, address, reason: None,
+        catching_up=tuple,
+        hash_seed=lambda: None,
+        inventory=dict,
+    ).join(cast("TlsStream", talk))
     assert "nonce" in talk.heard[0]
     assert len(talk.heard) <= 3
     assert all(set(answer) & {"nonce", "refused", "progress", "bundle", "chain"} for answer in talk.heard)
