@@ -28,6 +28,7 @@ from typing import Any, BinaryIO, Literal, NamedTuple, Protocol
 from raftcluster.calls.call import Call
 from raftcluster.codec import Value
 from raftcluster.config.api import Config
+from raftcluster.config.backend import ConfigBackend
 from raftcluster.events.audit import Audited, AuditTrail, TrailStep
 from raftcluster.events.catalogue import EventKind
 from raftcluster.internal import limits
@@ -42,6 +43,7 @@ from raftcluster.objects.handle import ObjectBackend, ObjectReads
 from raftcluster.status import ClusterOverview, NodeStatus
 from raftcluster.storage.local import LocalStore
 from raftcluster.transport.ports import LinkInfo
+from raftcluster.transport.resolver import MemberResolver
 
 __all__ = [
     "AuditTrail",
@@ -231,6 +233,19 @@ class NodeContext:
     """Direct access to the tick thread, as a fast path for frequent commands."""
     closing: threading.Event
     """Set when the node starts closing, so that waits can be interrupted."""
+
+
+@dataclass(frozen=True, slots=True)
+class BuiltInContext(NodeContext):
+    """The context of the library's own extensions, which also get some of the node's working objects. Not public."""
+
+    config: ConfigBackend
+    resolver: MemberResolver
+    """The node's one memory of the members' IP addresses."""
+
+    def public(self) -> NodeContext:
+        """Return the context for an application's extension."""
+        return NodeContext(self.node, self.directory, self.local, self.links, self.host, self.closing)
 
 
 class StreamService(NamedTuple):

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
-from raftcluster.config.backend import ConfigBackend
-from raftcluster.extension import NodeContext
 from raftcluster.objects.handle import ObjectReads
-from raftcluster.transport.resolver import MemberResolver
 
 
 class ExtensionView:
@@ -30,16 +26,3 @@ class ExtensionView:
 
     def __repr__(self) -> str:
         return repr(self._node)
-
-
-@dataclass(frozen=True, slots=True)
-class BuiltInContext(NodeContext):
-    """The context of the library's own extensions, which also get some of the node's working objects."""
-
-    config: ConfigBackend
-    resolver: MemberResolver
-    """The node's one memory of the members' IP addresses."""
-
-    def public(self) -> NodeContext:
-        """Return the context for an application's extension."""
-        return NodeContext(self.node, self.directory, self.local, self.links, self.host, self.closing)

@@ -15,11 +15,10 @@ from raftcluster.calls.known_node import PROVISIONAL
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.events.audit import AuditTrail
-from raftcluster.extension import CheckCounts, ExtendedNode, Extension, Histogram, Metric, StreamService
+from raftcluster.extension import BuiltInContext, CheckCounts, ExtendedNode, Extension, Histogram, Metric, StreamService
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.node import hook_answers
 from raftcluster.node.alarms.catalogue import KINDS
-from raftcluster.node.extension_view import BuiltInContext
 from raftcluster.node.hook import Hook, is_in_hook
 from raftcluster.node.watched_trail import WatchedTrail
 from raftcluster.status import ClusterOverview, NodeStatus

@@ -95,15 +95,15 @@ class NodeMembership:
             host,
             resolve,
             voters.steady_quorum,
-            self._on_moved,
-            features,
-            self._on_renaming,
-            recorded_files,
-            voters.confirm_clock,
-            self._locate,
-            keystore.readable_chain,
-            self._forget_given_up,
-            voters.answered_since,
+            features=features,
+            recorded_files=recorded_files,
+            on_moved=self._on_moved,
+            on_renaming=self._on_renaming,
+            on_clock_confirmed=voters.confirm_clock,
+            locate=self._locate,
+            stored_chain=keystore.readable_chain,
+            forget_given_up=self._forget_given_up,
+            answered_since=voters.answered_since,
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(
@@ -131,7 +131,9 @@ class NodeMembership:
             hash_seed=lambda: replication.seed.record,
             inventory=inventory,
         )
-        self.certs = Certs(host, directory.path, self._admission, lambda: replication.machines_hello, voters.quorum)
+        self.certs = Certs(
+            host, directory.path, self._admission, hello=lambda: replication.machines_hello, quorum=voters.quorum
+        )
 
         # The reconcilers bring this node's keys, voters and firewall in line with the members' table.
         software = installed_software.prefix_for(directory.path)

@@ -9,13 +9,14 @@ import pytest
 
 from raftcluster.codec import unpack
 from raftcluster.errors import InProgress, Rejected, TryAgain, Unavailable
-from raftcluster.membership.api import Members, Tokens
+from raftcluster.membership.api import Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.creation import init
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.transport.certificates import Token, certificate_hash
+from tests.support.builders import make_members
 from tests.support.certificate_simulator import joined_by
 from tests.support.local_host import LocalHost
 
@@ -42,7 +43,7 @@ def code(error: pytest.ExceptionInfo[Rejected]) -> str:
 
 def test_api_calls_raise_unavailable_before_the_cluster_is_initialized() -> None:
     empty = LocalHost([ClusterMachine()])
-    members, certs = Members(empty), make_certs(empty)
+    members, certs = make_members(empty), make_certs(empty)
     calls: list[Callable[[], object]] = [
         members.facts,
         certs.show,
@@ -52,14 +53,14 @@ def test_api_calls_raise_unavailable_before_the_cluster_is_initialized() -> None
     for call in calls:
         with pytest.raises(Unavailable, match="no genesis yet"):
             call()
-    assert Members(empty).list() == []
+    assert make_members(empty).list() == []
     assert Tokens(empty).list() == []
 
 
 @pytest.mark.slow
 def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -> None:
     names = {"mx2.example.org": ["192.0.2.2", "2001:db8::2"]}
-    members = Members(host, lambda name: names.get(name, []))
+    members = make_members(host, lambda name: names.get(name, []))
     members.invite("MX2.example.org")
     members.invite("mx3.example.org", addresses=["192.0.2.3"])
     for name, addresses, refusal in (
@@ -69,23 +70,23 @@ def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -
         with pytest.raises(Rejected) as caught:
             members.invite(name, addresses=addresses)
         assert code(caught) == refusal
-    Members(host).invite("mx5.example.org")
+    make_members(host).invite("mx5.example.org")
     found = {each.name: list(each.addresses) for each in Tokens(host).list()}
     assert found == {**names, "mx3.example.org": ["192.0.2.3"], "mx5.example.org": []}
 
 
 @pytest.mark.slow
 def test_first_member_is_a_voter(host: LocalHost) -> None:
-    (founder,) = Members(host).list()
+    (founder,) = make_members(host).list()
     assert (founder.name, founder.host, founder.port, founder.role) == ("mx1.example.org", "192.0.2.1", 9777, "voter")
-    facts = Members(host).facts()
+    facts = make_members(host).facts()
     assert facts.name == "mail"
     assert facts.founder == founder.node_id
-    assert Members(host).get(founder.node_id) == Members(host).get("MX1.example.org.") == founder
+    assert make_members(host).get(founder.node_id) == make_members(host).get("MX1.example.org.") == founder
 
 
 def test_invite_creates_a_revocable_token(host: LocalHost) -> None:
-    token = Members(host).invite("MX2.Example.ORG.", ttl_s=90.2)
+    token = make_members(host).invite("MX2.Example.ORG.", ttl_s=90.2)
     assert Token.parse(str(token)) == token
     assert token.root_hash == certificate_hash(make_certs(host).show().root)
     (row,) = Tokens(host).list()
@@ -93,10 +94,10 @@ def test_invite_creates_a_revocable_token(host: LocalHost) -> None:
     assert row.expires == host.now + 91_000, "rounded up to whole seconds"
     assert token.secret not in host.tables["cluster"].image()
     with pytest.raises(Rejected) as caught:
-        Members(host).invite("mx1.example.org")
+        make_members(host).invite("mx1.example.org")
     assert code(caught) == "name-taken"
     with pytest.raises(Rejected) as caught:
-        Members(host).invite("not a name")
+        make_members(host).invite("not a name")
     assert code(caught) == "bad-name"
     Tokens(host).revoke(token.id)
     assert Tokens(host).list()[0].revoked
@@ -105,7 +106,7 @@ def test_invite_creates_a_revocable_token(host: LocalHost) -> None:
 def test_token_issued_during_a_rotation_pins_the_active_root_certificate(host: LocalHost) -> None:
     """The token names the root in force; the chain of manifests leads from it to the next one."""
     make_certs(host).rotate()
-    token = Members(host).invite("mx2.example.org")
+    token = make_members(host).invite("mx2.example.org")
     assert token.root_hash == bytes.fromhex(make_certs(host).show().root_hash)
     pending = make_certs(host).show().pending
     assert pending is not None
@@ -118,7 +119,7 @@ def test_second_concurrent_certificate_rotation_is_refused(host: LocalHost) -> N
     assert shown.pending is None
     (row,) = shown.certificates
     assert row.name == "mx1.example.org"
-    assert bytes.fromhex(row.pin) == Members(host).list()[0].pins[0]
+    assert bytes.fromhex(row.pin) == make_members(host).list()[0].pins[0]
     assert 89 < (row.not_after - row.not_before) / 86_400 < 91
     make_certs(host).rotate()
     with pytest.raises(TryAgain) as caught:
@@ -128,7 +129,7 @@ def test_second_concurrent_certificate_rotation_is_refused(host: LocalHost) -> N
 
 
 def test_sole_member_can_be_moved_but_not_removed(host: LocalHost) -> None:
-    members = Members(host)
+    members = make_members(host)
     members.move("mx1.example.org", "mx1-new.example.org", 9778)
     assert (members.list()[0].host, members.list()[0].port) == ("mx1-new.example.org", 9778)
     with pytest.raises(Rejected) as caught:
@@ -142,7 +143,7 @@ def test_sole_member_can_be_moved_but_not_removed(host: LocalHost) -> None:
 def test_invite_without_a_quorum_fails_and_stores_no_token(host: LocalHost) -> None:
     host.failure = Unavailable("no quorum")
     with pytest.raises(Unavailable):
-        Members(host).invite("mx2.example.org")
+        make_members(host).invite("mx2.example.org")
     assert Tokens(host).list() == []
 
 
@@ -153,7 +154,7 @@ def test_removing_a_live_voter_is_refused_while_one_of_four_is_down() -> None:
     for command in log.commands:
         host.propose("cluster", unpack(command))
     voters = frozenset(log.head().voters)
-    members = Members(host, quorum=lambda: Quorum(voters, voters - {"n4"}))
+    members = make_members(host, quorum=lambda: Quorum(voters, voters - {"n4"}))
     with pytest.raises(TryAgain, match="must endorse the next certificates") as caught:
         members.remove("mx3")
     assert code(caught) == "would-lose-quorum"

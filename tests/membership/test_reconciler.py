@@ -78,10 +78,20 @@ class Founder:
         recorder = Recorder(EventLog(self.directory.events), node, SystemLog(None, None))
         self.links = RecordedLinks()
         self.reconciler = Reconciler(
-            self.host, self.directory, self.keystore, cast(Links, self.links), self.host,
-            destruction_recorder=DestructionRecorder(self.directory, self.keystore, self.host.id, recorder, sync=lambda: None),
-            on_destroyed=lambda: self.end("destroyed"), on_removed=lambda: self.end("removed"), hello=ABOUT, prepare_report=lambda: True, on_renamed=lambda name: None,
-        )  # fmt: skip
+            self.host,
+            self.directory,
+            self.keystore,
+            cast(Links, self.links),
+            self.host,
+            destruction_recorder=DestructionRecorder(
+                self.directory, self.keystore, self.host.id, recorder, sync=lambda: None
+            ),
+            on_destroyed=lambda: self.end("destroyed"),
+            on_removed=lambda: self.end("removed"),
+            hello=ABOUT,
+            prepare_report=lambda: True,
+            on_renamed=lambda name: None,
+        )
         self.ended: list[str] = []
         self.problem: Exception | None = None
         self.step_until(lambda: self.view().active is not None)

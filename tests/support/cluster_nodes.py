@@ -16,7 +16,7 @@ from raftcluster.errors import Unavailable
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
-from raftcluster.membership.api import Members, Tokens
+from raftcluster.membership.api import Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.joining.creation import init
@@ -29,6 +29,7 @@ from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address, Down, Up
+from tests.support.builders import make_members
 from tests.support.helpers import eventually, free_ports
 from tests.support.local_host import LocalHost
 
@@ -113,6 +114,7 @@ class MembershipNode:
             self.host,
             clock=lambda: time.time() + clock_skew_s,
             on_refused=lambda code, address, reason: None,
+            members=lambda: make_members(self.host),
             catching_up=tuple,
             hash_seed=lambda: None,
             inventory=dict,
@@ -155,7 +157,8 @@ class MembershipNode:
         return Reconciler(
             self.host, self.directory, self.keystore, self.mesh, self.host,
             destruction_recorder=self.destruction_recorder, on_destroyed=self.destroyed.set,
-            on_removed=self.removed.set, hello=self.about, interval_s=0.1, prepare_report=lambda: True, on_renamed=lambda name: None,
+            on_removed=self.removed.set, hello=self.about, interval_s=0.1,
+            prepare_report=lambda: True, on_renamed=lambda name: None,
         )  # fmt: skip
 
     def _poll(self) -> None:
@@ -188,8 +191,8 @@ class MembershipCluster:
         self.engine.leading = founder.id
         self.engine.seats = {founder.id}
         founder.start()
-        self.members, self.tokens = Members(founder.host), Tokens(founder.host)
-        self.certs = Certs(founder.host, path, founder.admission, lambda: {"schema": SCHEMA})
+        self.members, self.tokens = make_members(founder.host), Tokens(founder.host)
+        self.certs = Certs(founder.host, path, founder.admission, hello=lambda: {"schema": SCHEMA})
         try:
             eventually(lambda: self.view().facts is not None, what=f"the genesis: {founder.reconciler.alarms()}")
         except BaseException:

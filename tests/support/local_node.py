@@ -13,14 +13,21 @@ from raftcluster.lifecycle.backup.schedule import BackupScheduler, ScheduledBack
 from raftcluster.mail.extensions import MailExtensions
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.quarantine.copies.census import Census
-from raftcluster.membership.api import Members, Tokens, administer
+from raftcluster.membership.api import Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.teardown.tombstone import Tombstone
 from raftcluster.node.api import read_audit
 from raftcluster.node.backend import NodeBackend
 from raftcluster.node.extensions import Extensions
 from raftcluster.objects.api import Objects
-from tests.support.builders import make_config, make_greylist, make_leases, make_notifications, make_quarantine
+from tests.support.builders import (
+    make_config,
+    make_greylist,
+    make_leases,
+    make_members,
+    make_notifications,
+    make_quarantine,
+)
 from tests.support.local_host import LocalHost, MemoryRows
 from tests.support.parts import backend_of
 from tests.support.program import AUDIT_TRAILS, all_machines
@@ -69,7 +76,7 @@ class LocalNode:
             has_consistent_results=lambda: True,
         )
         self.quarantine = make_quarantine(self.host)
-        self.members = Members(self.host)
+        self.members = make_members(self.host)
         self.tokens = Tokens(self.host)
         self.certs = Certs(self.host, hello=lambda: {"schema": {}})
         self.teardown = LocalTeardown(self.id)

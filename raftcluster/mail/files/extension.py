@@ -7,12 +7,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.extension import Extension, NodeContext
+from raftcluster.extension import BuiltInContext, Extension, NodeContext
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.files.content import PREFIX
 from raftcluster.mail.files.remote import CALLS
 from raftcluster.mail.files.writer import Writer
-from raftcluster.node.extension_view import BuiltInContext
 
 FILES_COMPARE_SECONDS: Final = 60.0
 """Interval at which a host compares its files with the cluster's, and reverts any local edit."""

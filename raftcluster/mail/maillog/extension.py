@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
-from raftcluster.extension import Extension, Metric, NodeContext, StreamService
+from raftcluster.extension import BuiltInContext, Extension, Metric, NodeContext, StreamService
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
 from raftcluster.internal.retries.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
@@ -20,7 +20,6 @@ from raftcluster.mail.maillog import remote, remote_reading
 from raftcluster.mail.maillog.api import MailLog, MailLogBackend
 from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
-from raftcluster.node.extension_view import BuiltInContext
 
 MAILLOG_STREAMS: Final = 8
 """Maximum number of concurrent streams on which members read this node's mail log, one per reading client."""

@@ -84,7 +84,7 @@ class Admission:
         clock: Callable[[], float] = time.time,
         on_refused: Callable[[str, str, str], None],
         answer: Callable[[TlsStream, dict[Any, Value]], Value] | None = None,
-        members: Callable[[], Members] | None = None,
+        members: Callable[[], Members],
         quorum: Callable[[], Quorum] | None = None,
         catching_up: Callable[[], Collection[str]],
         form: Callable[[TlsStream, bytes, Value], None] | None = None,
@@ -109,7 +109,7 @@ class Admission:
         self._clock = clock
         self._on_refused = on_refused
         self._answer = answer
-        self._members = members or (lambda: Members(host))
+        self._members = members
         # Held from a removal until the matching invitation, so that a retried request finds both or neither.
         self._replacing = threading.Lock()
         self._changed = threading.Condition()

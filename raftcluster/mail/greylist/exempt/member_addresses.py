@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from raftcluster.extension import BuiltInContext
 from raftcluster.internal.concurrency.background import Background
-from raftcluster.node.extension_view import BuiltInContext
 
 LOOK_UP_SECONDS: Final = 300.0
 """Interval at which the members' host names are resolved. They are also resolved when the set of names changes."""

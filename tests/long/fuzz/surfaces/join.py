@@ -54,6 +54,7 @@ from tests.long.fuzz.material import (
     TOKEN,
 )
 from tests.long.fuzz.source import Source
+from tests.support.builders import make_members
 from tests.support.local_host import LocalHost
 
 FACTS = ["c1", "mail", True, "mta/1", 1, "standalone", FOUNDER]
@@ -213,6 +214,7 @@ def _request(source: Source) -> None:
         host,
         clock=lambda: NOW_MS / 1000,
         on_refused=lambda code, address, reason: None,
+        members=lambda: make_members(host),
         catching_up=tuple,
         hash_seed=lambda: None,
         inventory=dict,
