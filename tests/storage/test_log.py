@@ -25,7 +25,6 @@ from raftcluster.storage.segment import Replay, SegmentPosition
 from tests.storage.log_files import appends, entries_of, files, image, load_log, use_small_segments, write_log
 from tests.storage.stores import FileBackend
 from tests.support.helpers import SEED, eventually, no_more_threads
-from tests.support.parts import backend_of
 
 
 def frames(data: bytes) -> list[tuple[int, int, list[Any]]]:
@@ -89,7 +88,7 @@ def test_queued_records_are_batched_into_one_frame(tmp_path: Path) -> None:
 def test_durability_callback_runs_before_waiters_are_unblocked(tmp_path: Path) -> None:
     log = LogStore(tmp_path / "log")
     seen: list[tuple[int, int]] = []
-    log.on_durable = lambda ticket: seen.append((ticket, backend_of(log).durable))
+    log.on_durable = lambda ticket: seen.append((ticket, log._durable))
     for index in (1, 2):
         log.submit(appends(index, index))
         log.block()

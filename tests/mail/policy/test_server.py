@@ -72,7 +72,7 @@ def serve() -> Iterator[Serve]:
         decided = settings.pop("decided", lambda *_: None)
         greylist = backend_of(make_greylist(host, on_decided=decided))
         greylist.intake.count_unanswered = settings.pop("unanswered", greylist.intake.count_unanswered)
-        server = PolicyServer(backend_of(greylist), listen, **settings)
+        server = PolicyServer(greylist, listen, **settings)
         server.start()
         servers.append(server)
         return server
