@@ -29,7 +29,7 @@ class LocalDatabase:
         self._opened: tuple[Environment, Database] | None = None
         self._closed = False
 
-    def exists(self) -> bool:
+    def has_begun(self) -> bool:
         """Return True if the database has ever been opened."""
         return self._opened is not None or exists(self._path / "data.mdb")
 
@@ -68,7 +68,7 @@ class LocalStore:
 
         Any other call creates the store's files, so check this before a read at startup.
         """
-        return self._backend.exists()
+        return self._backend.has_begun()
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from raftcluster.config.backend import ConfigBackend
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from raftcluster.lifecycle.destruction import ClusterDestruction
     from raftcluster.membership.joining.comparison import Inventory
     from raftcluster.node.alarms.disk_watch import DiskWatch
+    from raftcluster.node.api import CoreNodeApi
     from raftcluster.node.extensions import Extensions
-    from raftcluster.node.node import CoreNode
     from raftcluster.node.own_vote import OwnVote
     from raftcluster.node.replication import Replication
     from raftcluster.objects.api import Objects
@@ -24,11 +24,17 @@ if TYPE_CHECKING:
     from raftcluster.verification.report import VerificationReport
 
 
+class _Owner(Protocol):
+    """A `CoreNode`, whose module imports this one."""
+
+    _backend: NodeBackend
+
+
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class NodeBackend:
     """What a node hands to its sockets, its web server and its service. It is the owner of the core's calls."""
 
-    api: CoreNode
+    api: CoreNodeApi
     config_backend: ConfigBackend
     destruction: ClusterDestruction
     directory: DataDirectory
@@ -53,7 +59,7 @@ class NodeBackend:
     wait_for_merge: Callable[[], object]
 
     @staticmethod
-    def of(node: CoreNode) -> NodeBackend:
+    def of(node: _Owner) -> NodeBackend:
         """Return the backend of a public node, such as the one that an application passes to `WorkerServer`.
 
         Call it where the node enters the library's servers, and hand the result on from there.

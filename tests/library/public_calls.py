@@ -15,7 +15,8 @@ TAKE_A_FUNCTION = {"on_apply", "quarantine.attach"}
 RUN_THE_NODE = {
     *"open close give_up_vote backups.close leaders.close greylist.preload report_article".split(),
     *"files.alarms greylist.decided greylist.decided_many".split(),
-    *"has_reported is_reconciled kill position".split(),  # Only the nodes of `testing.Cluster` have these.
+    # Only the nodes of `testing.Cluster` have these.
+    *"extension_machines has_reported is_reconciled kill linked_peers position recheck_links".split(),
 }
 """Methods that are not calls to the cluster. The process that runs a node uses them to start, serve and stop it."""
 

@@ -16,7 +16,7 @@ import pytest
 
 from raftcluster import NodeHealth, Rejected, Unavailable
 from raftcluster.config import reconciler
-from raftcluster.mail.files import api as files_api
+from raftcluster.mail.files import extension as files_extension
 from raftcluster.mail.files import limits as files_limits
 from raftcluster.mail.files import writer
 from raftcluster.server.control_server import ControlServer
@@ -325,7 +325,7 @@ def test_host_is_unhealthy_when_folder_access_hangs(site: SharingNodes, monkeypa
 
 
 def test_deleted_folder_is_recreated_automatically(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files_api, "FILES_COMPARE_SECONDS", 0.1)
+    monkeypatch.setattr(files_extension, "FILES_COMPARE_SECONDS", 0.1)
     with Cluster(1, files=tmp_path / "mx0") as cluster:
         files = cluster[0].files
         assert [each.result for each in files.results("r.txt", files.put("r.txt", ANN).revision)] == ["written"]
