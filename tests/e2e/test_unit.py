@@ -140,6 +140,14 @@ def test_node_with_configured_peers_recreates_a_missing_data_directory(machine: 
     eventually(lambda: machine.run("test", "-e", f"{DIRECTORY}/VERSION").returncode == 0)
 
 
+def test_standalone_host_creates_its_data_directory(machine: Machine) -> None:
+    machine.output_of("systemctl", "stop", "raftcluster")
+    machine.output_of("mv", DIRECTORY, f"{DIRECTORY}.former")
+    machine.write(OPTIONS, "RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_STANDALONE=yes\n")
+    machine.output_of("systemctl", "start", "raftcluster")
+    assert machine.run("test", "-e", f"{DIRECTORY}/VERSION").returncode == 0
+
+
 def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Path, artefact: Path) -> None:
     page = (Path(__file__).parents[2] / "docs/cluster/install.md").read_text()
     section = page[page.index("## pip") : page.index("## The service")]

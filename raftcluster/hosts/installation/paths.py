@@ -148,10 +148,11 @@ LimitNOFILE=65536
 Environment=RAFTCLUSTER_FILES={FILES}
 Environment=RAFTCLUSTER_MARKS={MARKS}
 EnvironmentFile=-{OPTIONS}
-# A node, one of a destroyed cluster whose end was cut off, or a host that forms a cluster with its peers.
+# A node, one of a destroyed cluster whose end was cut off, or a host that forms a cluster, alone or with its peers.
 ExecCondition=+/bin/sh -c '[ -e {directory}/VERSION ] || [ -e {directory}/DESTROYED ] || \
 [ -n "$$RAFTCLUSTER_PEERS" ] || \\
-    echo "$$RAFTCLUSTER_OPTIONS" | grep -q -e --peers'
+    echo "$$RAFTCLUSTER_STANDALONE" | grep -qixE "1|t|true|y|yes|on" || \\
+    echo "$$RAFTCLUSTER_OPTIONS" | grep -q -e --peers -e --standalone'
 ExecStartPre=+/bin/mkdir -p -m 700 {directory}
 # init, join and restore are run by root; whose files they are is settled here. The slash follows a symbolic link.
 ExecStartPre=+/bin/chown -R {USER}:{USER} {directory}/
