@@ -4,12 +4,14 @@
 2. While the node is ending or restarting, its servers postpone the requests that it cannot decide, instead of failing
    them. They do so for at most `limits.RESTART_SECONDS`.
 3. A server with open connections outlives its node, until the servers of the next node have taken over.
+4. While the service starts over in a new process, the sticky bit of its socket files tells new clients to wait.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import stat
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
@@ -142,10 +144,8 @@ class Handover:
 
     def end_restart(self) -> None:
         """Note that the servers of the new node answer."""
-        for server in self._former_servers:
-            server.retire()
-        self.is_restarting = False
-        self._postponing_since = None
+        self._retire_servers()
+        self._mark_socket_files(is_starting_over=False)
 
     def close_idle_servers(self) -> bool:
         """Close the former servers that have finished their work. Return True if none is left."""
@@ -156,6 +156,7 @@ class Handover:
 
     def pass_to_next_process(self) -> dict[str, str]:
         """Close the former servers, and return the variables with which the listeners survive an `exec`."""
+        self._mark_socket_files(is_starting_over=True)
         self._close_servers()
         for listeners in self._listeners.values():
             for each in listeners:
@@ -171,8 +172,21 @@ class Handover:
                 each.close()
         self._close_servers()
 
+    def _mark_socket_files(self, *, is_starting_over: bool) -> None:
+        for path in filter(os.path.isabs, self._listeners):
+            with suppress(OSError):  # The file was deleted, and its server recreates it.
+                mode = os.lstat(path).st_mode
+                if stat.S_ISSOCK(mode) and bool(mode & stat.S_ISVTX) != is_starting_over:
+                    os.chmod(path, stat.S_IMODE(mode) ^ stat.S_ISVTX)
+
+    def _retire_servers(self) -> None:
+        for server in self._former_servers:
+            server.retire()
+        self.is_restarting = False
+        self._postponing_since = None
+
     def _close_servers(self) -> None:
-        self.end_restart()
+        self._retire_servers()
         end = time.monotonic() + _FAREWELL_SECONDS
         while not self.close_idle_servers() and time.monotonic() < end:
             time.sleep(_POLL_SECONDS)

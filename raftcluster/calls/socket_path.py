@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -28,6 +29,17 @@ def socket_at(path: str, name: str) -> str:
         with suppress(FileNotFoundError):  # The working directory was deleted.
             return socket.removeprefix(os.path.join(os.getcwd(), ""))
     return socket
+
+
+def has_restart_mark(path: str) -> bool:
+    """Return True if the service that listens at `path` is starting over in a new process.
+
+    Nothing can greet a client meanwhile, so `transport.handover` sets the sticky bit of the socket's file.
+    """
+    try:
+        return bool(os.stat(path).st_mode & stat.S_ISVTX)
+    except FileNotFoundError, PermissionError, ValueError:  # The latter is for an abstract socket.
+        return False
 
 
 def lasting_path(path: str | os.PathLike[str]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import smtplib
 import socket
+import stat
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
@@ -16,8 +17,10 @@ from raftcluster.assembly import operations
 from raftcluster.assembly.host_directory import HostDirectory
 from raftcluster.internal import limits
 from raftcluster.internal.system import hash_seed
+from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.testing import Cluster
+from raftcluster.transport.handover import Handover
 from tests.library.set_orders import Orders
 from tests.support.helpers import eventually, free_ports
 
@@ -111,6 +114,41 @@ def test_workers_and_postfix_are_answered_by_the_next_node(joining):
         assert len(client.quarantine.list().messages) == 2
 
 
+@pytest.mark.nightly
+def test_long_list_and_the_checks_behind_it_wait_for_the_next_node(joining):
+    path, _, _, begin = joining
+    mails = [Mail(**MAIL | {"sender": f"{number}@example.net"}) for number in range(4 * LIST_IN_FLIGHT)]
+    with Worker(path) as worker, ThreadPoolExecutor(2) as pool:
+        finish = begin()
+        listed = pool.submit(worker.greylist.check_many, mails, deadline=4)
+        eventually(lambda: internals(worker).connection().postponed_until)
+        single = pool.submit(asyncio.run, worker.greylist.acheck(**MAIL, deadline=4))
+        assert not wait([listed, single], 4 + OVERDUE_SECONDS, "FIRST_COMPLETED").done
+        finish()
+        assert {each.reason for each in [*listed.result(), single.result()]} == {"new"}
+
+
+def test_first_call_of_a_worker_waits_for_a_process_that_starts_over(tmp_path, monkeypatch):
+    path = tmp_path / "n"
+    standalone = Standalone(cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)))
+    service = Service(path, standalone=standalone, nameservers="none")
+    service.form()
+    former = Handover()
+    former.enable()
+    with socket.create_server(str(path / "workers.sock"), family=socket.AF_UNIX) as listener:
+        former.keep(str(path / "workers.sock"), [listener])
+    for name, value in former.pass_to_next_process().items():
+        monkeypatch.setenv(name, value)
+    former._listeners.popitem()[1][0].detach()  # As after an `exec`.
+
+    with Worker(path) as worker, ThreadPoolExecutor(1) as pool:
+        checked = pool.submit(worker.greylist.check, **MAIL, deadline=DEADLINE)
+        assert not wait([checked], 2 * DEADLINE).done
+        with service:
+            assert checked.result().reason in ("new", "outcome-unknown")  # The latter is for a busy machine.
+            assert not (path / "workers.sock").stat().st_mode & stat.S_ISVTX
+
+
 def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_node(monkeypatch):
     may_go_on = threading.Event()
     mark = DestructionRecorder.mark
@@ -130,6 +168,8 @@ def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_nod
             may_go_on.set()
         changed.result()
         assert (checked.result().reason, worker.config.get("a/b")) == ("new", 1)
+        assert cluster[0].maillog.flush()
+        assert [each.reason for each in cluster[0].maillog.read() if each.sender == MAIL["sender"]] == ["new"]
 
 
 def test_calls_stop_waiting_for_a_step_that_hangs(joining, monkeypatch):

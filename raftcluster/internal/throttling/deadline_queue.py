@@ -96,6 +96,14 @@ class DeadlineQueue[T]:
         self.waiting -= sum(ticket.size for ticket in admitted)
         return admitted
 
+    def admit_all(self, now: float) -> list[Ticket[T]]:
+        """Like `admit`, but regardless of the limit."""
+        admitted, self._tickets = self._tickets, []
+        self.waiting = 0
+        for ticket in admitted:
+            self._start(ticket, now)
+        return admitted
+
     def release(self, ticket: Ticket[T], size: int, now: float) -> None:
         """Record that this much of a started ticket has finished, successfully or not."""
         size = min(size, ticket.size)

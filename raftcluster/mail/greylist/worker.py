@@ -178,6 +178,7 @@ class WorkerChecker(Checker):
         check_deadline(deadline)
         connection = self._latest_connection = self._lasting.connection()
         end = time.monotonic() + deadline
+        extra_seconds = connection.restart_allowance()
 
         def validate(part: list[Mail], offset: int) -> None:
             _valid_columns(part, offset)
@@ -193,7 +194,8 @@ class WorkerChecker(Checker):
                     released = answered
                 sheet.put(places, answers)
 
-            outgoing = self._outgoing_list(_to_columns(sheet.mails), end - time.monotonic())
+            seconds = min(deadline, end + extra_seconds() - time.monotonic())
+            outgoing = self._outgoing_list(_to_columns(sheet.mails), seconds)
             connection.send_lists([(outgoing, partial(self._call_back_list, on_answers, connection, sheet.mails))])
 
         def skip(part: list[Mail]) -> list[Verdict]:
@@ -201,7 +203,7 @@ class WorkerChecker(Checker):
             error = Unavailable("no time is left for the rest of the list", subject="mails", remedy=remedy)
             return self._undecided(connection, part, error)
 
-        steps = SliceSteps(validate, start, self.finish, skip)
+        steps = SliceSteps(validate, start, self.finish, skip, extra_seconds=extra_seconds)
         return SlicedList(mails, steps, decide_by=end, answer_by=end + GRACE_SECONDS, window=_LIST_WINDOW)
 
     def _outgoing_list(self, columns: _Columns, deadline: float) -> OutgoingCall:

@@ -46,6 +46,8 @@ class SliceSteps(NamedTuple):
     """Returns whether `start` can still get a slice decided when it is too late for the cluster."""
     before_step: Callable[[], Awaitable[None]] | None = None
     """Does in advance what the next step would otherwise do while it blocks an event loop."""
+    extra_seconds: Callable[[], float] = lambda: 0.0
+    """Returns by how much the list's deadlines have been extended, because the node restarts."""
 
 
 def slices(mails: list[Mail], first: int = 0) -> Iterator[tuple[int, list[Mail]]]:
@@ -128,7 +130,7 @@ class SlicedList:
         try:
             while True:
                 now = time.monotonic()
-                seconds_left = self._answer_by - now
+                seconds_left = self._answer_by + self._steps.extra_seconds() - now
                 if self._may_start():
                     self._start_slice(wake)
                     yield 0.0
@@ -159,7 +161,7 @@ class SlicedList:
             return False
         if self._steps.can_decide_locally():
             return time.monotonic() < self._answer_by
-        return is_worth_starting(self._decide_by - time.monotonic(), self._latency)
+        return is_worth_starting(self._decide_by + self._steps.extra_seconds() - time.monotonic(), self._latency)
 
     def _start_slice(self, wake: Callable[[], None]) -> None:
         began = time.monotonic()
