@@ -19,9 +19,9 @@ from raftcluster.cli.cluster import (
     join_while_running,
     joined_lines,
     keep_data_option,
+    member_options,
     node_options,
     realm_option,
-    typed_options,
 )
 from raftcluster.cli.common import (
     Commands,
@@ -169,7 +169,7 @@ def request(
     stays on the host. Copy FILE to a member, and run `certs export` there.
     """
     if keep_data and host_state():
-        answer = control().call("cluster.request_certificate", options=typed_options({**new, "realm": realm}))
+        answer = control().call("cluster.request_certificate", **member_options({**new, "realm": realm}))
         for text in answer["notes"]:
             progress(text)
         try:

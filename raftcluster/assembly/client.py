@@ -19,11 +19,6 @@ from raftcluster.internal.lazy_property import lazy_property
 
 if TYPE_CHECKING:
     from raftcluster.assembly.remote_cluster import ClusterHost
-
-if TYPE_CHECKING:
-    from raftcluster.assembly.remote_cluster import ClusterHost
-
-if TYPE_CHECKING:
     from raftcluster.config.remote import ConfigPages
     from raftcluster.internal.waiting.aio import Iteration
     from raftcluster.mail.greylist.records.remote import RemoteRecordRows

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -35,6 +35,7 @@ from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.teardown_watch import TEARDOWN_SECONDS, unreached_error
 from raftcluster.membership.api import MEMBER_CHANGE_TIMEOUT, check_note
 from raftcluster.membership.joining import join as joining
+from raftcluster.membership.joining.comparison import Comparison
 from raftcluster.membership.joining.node_record import JOINED_WITH, LEFT
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
@@ -111,29 +112,46 @@ class ClusterSteps:
     # ---- Joining
 
     def join(
-        self, *, invitation: str, dry_run: bool = False, reason: str = "", options: Mapping[str, Any] | None = None
+        self,
+        *,
+        invitation: str,
+        dry_run: bool = False,
+        reason: str = "",
+        options: Mapping[str, Any] | None = None,
+        defaults: Mapping[str, Any] | None = None,
     ) -> Value:
         """Implement `ClusterHost.join`. Return the result as "joined", and the texts of its progress as "notes"."""
         address, token = _parse_invitation(invitation)
         notes = _Notes()
-        member = self._new_member(options)
+        member = self._new_member(options, defaults)
         join = partial(self._directory.join, member, address=address, token=token, reason=reason, progress=notes.add)
 
         def step() -> joining.Joined:
             if token.id in self._node.facts.get(JOINED_WITH, ()):
                 return join()  # It only returns the earlier result.
             self._check_alone()
+            if dry_run:
+                return self._preview(join)
             # An interrupted join may have used the token, with which only that join can go on.
             if not self._has_begun_to_join():
                 join(dry_run=True, progress=lambda text: None)
             return self._restarter.restart(join)
 
-        if dry_run:
-            self._check_alone()
-            return notes.with_result(join(dry_run=True))
         return notes.with_result(self._restarter.take(step))
 
-    def request_certificate(self, *, options: Mapping[str, Any] | None = None) -> Value:
+    def _preview(self, join: Callable[..., joining.Joined]) -> joining.Joined:
+        """Make a dry run. A wizard repeats it along with an interrupted join, which may have used the token."""
+        try:
+            return join(dry_run=True)
+        except Rejected as error:
+            if error.code != "token-replayed" or not self._has_begun_to_join():
+                raise
+        replaced = Comparison().replaced(self._node.inventory())
+        return joining.Joined(node_id="", cluster_id="", cluster="", generation=0, members=[], replaced=replaced)
+
+    def request_certificate(
+        self, *, options: Mapping[str, Any] | None = None, defaults: Mapping[str, Any] | None = None
+    ) -> Value:
         """Implement `ClusterHost.request_certificate`. Return the content of the file as "request", and "notes"."""
         notes = _Notes()
 
@@ -141,7 +159,7 @@ class ClusterSteps:
             self._check_alone()
             with refusals(Path(tempfile.gettempdir())), tempfile.TemporaryDirectory() as folder:
                 file = Path(folder, "request")
-                made = self._directory.request_certificate(self._new_member(options), file, notes.add)
+                made = self._directory.request_certificate(self._new_member(options, defaults), file, notes.add)
                 return {"request": file.read_bytes(), "node_id": made.node_id, "name": made.name, "notes": notes.texts}
 
         return self._restarter.take(step)
@@ -165,10 +183,11 @@ class ClusterSteps:
 
         return notes.with_result(self._restarter.take(step))
 
-    def _new_member(self, options: Mapping[str, Any] | None) -> dict[str, Any]:
-        if not isinstance(options, dict | None) or not _HOST_OPTIONS.issuperset(options or ()):
-            raise invalid("options", options, f"give any of {', '.join(sorted(_HOST_OPTIONS))}")
-        return self._directory.new_member(options or {})
+    def _new_member(self, options: Mapping[str, Any] | None, defaults: Mapping[str, Any] | None) -> dict[str, Any]:
+        for each in (options, defaults):
+            if not isinstance(each, dict | None) or not _HOST_OPTIONS.issuperset(each or ()):
+                raise invalid("options", each, f"give any of {', '.join(sorted(_HOST_OPTIONS))}")
+        return self._directory.new_member(options or {}, defaults or {})
 
     def _has_begun_to_join(self) -> bool:
         node = self._node
@@ -288,20 +307,11 @@ class ClusterSteps:
 
     def _turn_others_away(self, *, is_confirmed: bool, reason: str, author: str) -> None:
         """Revoke the invitations of a host that is alone, and close its port unless former members may need it."""
-        view, invitations = read_own_view(self._node)
+        _, invitations = read_own_view(self._node)
         for each in invitations:
             self._node.api.tokens.revoke(each.token_id, reason=reason, author=author)
-        has_had_others = len(view.members) > 1
-        if not is_confirmed and (has_had_others or self._directory.uninformed_hosts()):
-            return
-
-        def close_port() -> None:
-            if has_had_others:
-                self._directory.go_on_alone(reason, author)
-            self._directory.set_port(is_open=False)
-
-        if self._directory.can_close_port and not self._directory.is_port_closed():
-            self._restarter.restart(close_port)
+        if is_confirmed or not self._restarter.is_port_needed():
+            self._restarter.close_port()
 
 
 class _Notes:

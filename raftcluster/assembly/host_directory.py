@@ -18,7 +18,8 @@ from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.membership.joining.join import Joined, JoinRequestFile
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.teardown import cleanup
-from raftcluster.storage.directory import knows_removal
+from raftcluster.node.firewall_rules import former_hosts
+from raftcluster.storage.directory import DataDirectory, knows_removal
 from raftcluster.transport.ports import Address
 
 _LOOPBACK: Final = "127.0.0.1"
@@ -97,6 +98,10 @@ class HostDirectory:
         event_id = leaving.last_event(self.path)
         return teardown_watch.unconfirmed_members(self.path, event_id) if event_id else []
 
+    def may_be_asked_for_tombstone(self) -> bool:
+        """Return True if a member that has missed the dismantling may still return. The node may be running."""
+        return bool(self.uninformed_hosts() and former_hosts(DataDirectory.look(self.path)))
+
     # ---- Leaving and joining
 
     def go_on_alone(self, reason: str = "it was removed from its cluster", author: str = "") -> None:
@@ -110,20 +115,19 @@ class HostDirectory:
             features=self._features,
             **self._code,
         )
-        if not self.uninformed_hosts():
+        if not self.may_be_asked_for_tombstone():
             self.set_port(is_open=False)
 
-    def new_member(self, options: Mapping[str, Any]) -> dict[str, Any]:
+    def new_member(self, options: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments that describe this host to another cluster. The node may be running.
 
-        `options` are those that were typed on the command line.
+        `options` were typed on the command line. The command's `defaults` apply as they do to a stopped node, unless
+        the service has its own values in `standalone`.
         """
         node = leaving.read_node(self.path)
         own = {"node": node["name"], "firewall": bootstrap.wants_firewall(node), "product": self._product}
         if (host := self.standalone) is None:
-            own["listen"] = node["listen"]
-            if "listen" not in options:
-                own["advertise"] = node["advertise"]
+            own |= {"listen": node["listen"], "advertise": node["advertise"], **defaults}
         elif "listen" in options or "advertise" in options:
             text = "the addresses of a standalone host are settings of its service"
             raise Rejected(text, subject="listen", remedy="change them there")

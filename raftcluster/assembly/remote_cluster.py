@@ -120,8 +120,8 @@ class ClusterHost(ApiPart):
         dismantles the cluster instead, and the partner learns of that when it returns. A host that has not received the
         cluster's data yet goes back to its own.
 
-        A host that is already alone revokes its invitations, and closes its port. If former members may still have to
-        learn there that they are out, it closes the port only with `confirm`.
+        A host that is already alone revokes its invitations, and closes its port. While former members may still have
+        to learn there that they are out, it closes the port only with `confirm`.
 
         Args:
             confirm: The name of the cluster. With it, the host leaves even if the cluster cannot agree, as when the

@@ -17,22 +17,26 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.assembly.host_directory import HostDirectory
 from raftcluster.errors import RaftclusterError, Removed, Unavailable
+from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.own_state import reading_own_state
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import hash_seed
 from raftcluster.lifecycle.last_failure import note_failure
+from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.records import Invitation
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.trust.recovery_statement import given_up_members
 from raftcluster.node.backend import NodeBackend
+from raftcluster.node.firewall_rules import RemovalWatch
 from raftcluster.storage.directory import knows_removal
 from raftcluster.transport.handover import Handover
 
 log = get_queued_logger("raftcluster.service")
 
 PORT_SECONDS: Final = 60.0
-"""Interval at which a host checks whether its open port is still needed, since an invitation expires silently."""
+"""Interval at which a host checks whether its open port is still needed, since the reasons for it expire silently."""
 _IDLE_SECONDS: Final = 0.5
 _POLL_SECONDS: Final = 0.05
 
@@ -106,9 +110,13 @@ class Restarter:
         replication = node.replication
         applier = replication.replica.applier
         self._is_being_removed = False
+        self._removals = removals = RemovalWatch(replication.runtime, node.mesh)
 
         def on_members_changed(index: int) -> None:
             self._is_being_removed |= ClusterTables(applier.tables("cluster")).removing() == node.api.id
+            if self.directory.can_close_port:
+                removals.on_apply()
+                self.keep_port_open()  # A removal may have taken long, and its host may not know of it yet.
 
         def is_ending() -> bool:
             is_removed = self._is_being_removed or isinstance(node.api.failure, Removed)
@@ -165,8 +173,31 @@ class Restarter:
                 raise
 
     def keep_port_open(self) -> None:
-        """Leave the port open for now, because an invitation is about to be made."""
+        """Leave the port open for now, as when an invitation is about to be made."""
         self._check_port_at = time.monotonic() + PORT_SECONDS
+
+    def is_port_needed(self) -> bool:
+        """Return True if another host has a reason to connect, for as long as the node's firewall would admit it."""
+        node = self.node
+        view, invitations = read_own_view(node)
+        if view.live().keys() != {node.api.id} or view.pending or view.destruction or invitations:
+            return True
+        if given_up_members(node.facts, view) or self.directory.may_be_asked_for_tombstone():
+            return True
+        changes = node.api.query(
+            "cluster", lambda rows, _: audit_trail.read_newest(rows, limits.SCAN_ROWS), consistency="local"
+        )
+        removed_at = {each.subject: each.time for each in reversed(changes) if each.action == "remove"}
+        for node_id, seconds in self._removals.admissions(view).items():
+            member = view.members[node_id]
+            if view.time < removed_at.get(member.name, member.joined_at) + seconds * 1000:
+                return True
+        return False
+
+    def close_port(self) -> None:
+        """Restart the node on loopback, if it listens elsewhere only for other hosts."""
+        if self.directory.can_close_port and not self.directory.is_port_closed():
+            self.restart(partial(self.directory.set_port, is_open=False))
 
     # ---- The thread
 
@@ -219,15 +250,10 @@ class Restarter:
             self._service.end_wait()
 
     def _close_unused_port(self) -> None:
-        """Close the port of a host that has never shared its cluster, and that no other host has a reason to ask."""
         self._check_port_at = time.monotonic() + PORT_SECONDS
         try:
-            if not self.directory.can_close_port or self.directory.is_port_closed():
-                return
-            view, invitations = read_own_view(self.node)
-            is_needed = view.members.keys() != {self.node.api.id} or view.pending or view.destruction or invitations
-            if not is_needed and not self.directory.uninformed_hosts():
-                self.restart(partial(self.directory.set_port, is_open=False))
+            if self.directory.can_close_port and not self.is_port_needed():
+                self.close_port()
         except RaftclusterError as error:
             log.warning("the cluster's port stays open: %s", error)
 

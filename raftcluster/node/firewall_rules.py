@@ -39,7 +39,7 @@ whether or not it cooperates.
 """
 
 
-class _RemovalWatch:
+class RemovalWatch:
     """Finds out which members answer a ping while they are being removed. A link alone outlasts a silent host."""
 
     def __init__(self, host: Host, mesh: Mesh) -> None:
@@ -87,7 +87,7 @@ def firewall_reconciler(
     """
     if not facts.get("firewall"):
         return None
-    removals = _RemovalWatch(host, mesh)
+    removals = RemovalWatch(host, mesh)
 
     def wanted_rules() -> WantedRules:
         view, invitations = host.query(
@@ -102,7 +102,7 @@ def firewall_reconciler(
             members={each.node_id: each.host for each in others},
             links={peer: host_of(link.address) for peer, link in mesh.links().items()},
             invited=_invited_hosts(view, invitations),
-            former=_former_hosts(directory) | {former for former, _ in given_up(view).values()},
+            former=former_hosts(directory) | {former for former, _ in given_up(view).values()},
             moved=frozenset(current_hosts - recorded_hosts),
             listed=frozenset(listed for listed, _ in roster.hosts.values()) if roster else frozenset(),
             joined_from=_joined_from(others, invitations),
@@ -165,7 +165,7 @@ def _joined_from(members: Iterable[Member], invitations: Iterable[Invitation]) -
     return {each.node_id: by_name[each.name] for each in members if each.name in by_name}
 
 
-def _former_hosts(directory: DataDirectory) -> frozenset[str]:
+def former_hosts(directory: DataDirectory) -> frozenset[str]:
     """Return the member hosts named in the tombstones that this node keeps, ignoring those older than `FORMER_DAYS`."""
     hosts = set()
     for archive in archives(directory.path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import platform
 import signal
 from contextlib import suppress
 
@@ -95,15 +96,24 @@ def test_running_host_leaves_and_joins_again_by_token_and_by_files(tmp_path):
         assert "confirm with the name" in run(second.directory, *LEAVE[:-1], "another").stderr
         leave()
         token = succeeds(first, "invite", second.name)["token"]
-        done = run(second.directory, "join", "{}:{}".format(*first.place), "--keep-data", given=token)
+        host = ("--keep-data", "--node", second.name, "--listen", "{}:{}".format(*second.place))
+        done = run(second.directory, "join", "{}:{}".format(*first.place), *host, given=token)
         assert "shop/size" in done.stdout, done.stderr
         assert "runs as a member" in done.stdout
         leave()
-        succeeds(second, "certs", "request", str(tmp_path / "request"), "--keep-data")
+        succeeds(second, "certs", "request", str(tmp_path / "request"), *host)
         exported = succeeds(first, "certs", "export", "--request", str(tmp_path / "request"), str(tmp_path / "bundle"))
         assert succeeds(second, "certs", "import", str(tmp_path / "bundle"))["root_hash"] == exported["root_hash"]
         eventually(cluster.settled, SECONDS)
         assert (second.pid, second.child.alive()) == (process, True)
+
+
+@pytest.mark.nightly
+def test_request_has_the_defaults_of_the_command_whether_or_not_the_node_runs(tmp_path):
+    with ServedCluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        request = ("certs", "request", str(tmp_path / "request"), "--keep-data", "--no-firewall")
+        assert succeeds(node, *request)["name"] == platform.node() != node.name
 
 
 @pytest.mark.nightly

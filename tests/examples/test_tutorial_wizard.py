@@ -31,10 +31,11 @@ def product(tmp_path, monkeypatch):
 
 
 @pytest.mark.nightly
-def test_lines_for_main_start_a_standalone_host():
-    (lines,) = re.findall(r"^    standalone = .*\n    with .*\n", python_pages.text("tutorial"), re.MULTILINE)
-    program = textwrap.dedent(lines).replace("9777", str(*free_ports(1)))
-    names = {name: getattr(raftcluster, name) for name in ("Client", "ServiceProcess", "Standalone")}
+def test_lines_for_main_start_a_standalone_host(monkeypatch):
+    (lines,) = re.findall(r"^    name, .*\n.*\n    with .*\n", python_pages.text("tutorial"), re.MULTILINE)
+    program = textwrap.dedent(lines)
+    monkeypatch.setattr(sys, "argv", ["main.py", "mx1", "192.0.2.1:{}".format(*free_ports(1))])
+    names = {name: getattr(raftcluster, name) for name in ("Client", "ServiceProcess", "Standalone")} | {"sys": sys}
     exec(f"{program}    state = Client('data').cluster.state()", names)  # noqa: S102 - it is ours
     assert names["state"] == "standalone"
 

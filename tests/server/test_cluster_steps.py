@@ -9,10 +9,11 @@ from dataclasses import replace
 import pytest
 
 import raftcluster
-from raftcluster import Client, Envelope, MissingPrivilege, Refusal, Rejected, Service, Standalone, Worker
+from raftcluster import Client, Envelope, MissingPrivilege, Refusal, Rejected, Service, Standalone, StorageFull, Worker
 from raftcluster.assembly import restarts
 from raftcluster.assembly.remote_cluster import CALLS
-from raftcluster.lifecycle import bootstrap
+from raftcluster.lifecycle import bootstrap, keeping_data
+from raftcluster.node import firewall_rules
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.parts import backend_of
@@ -193,6 +194,63 @@ def test_port_is_open_only_while_another_host_needs_it(tmp_path, monkeypatch):
             eventually(lambda: listening_at() == "127.0.0.1")
             assert not service.wait(0)
     assert not list((tmp_path / "n").glob("*.sock"))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("partner", ["removed", "removed while down", "down at the dismantling"])
+def test_port_closes_once_no_former_member_needs_it(tmp_path, monkeypatch, partner):
+    monkeypatch.setattr(bootstrap, "is_loopback", lambda name: name == "127.0.0.1")
+    services = [
+        Service(tmp_path / name, standalone=Standalone(cluster="test", node=name, listen=(ip, port), firewall=False))
+        for name, ip, port in zip(("mx1", "mx2"), ("127.0.0.11", "127.0.0.12"), free_ports(2), strict=True)
+    ]
+
+    def is_open():
+        first.cluster.state()  # It waits for a restart.
+        return backend_of(services[0].node).mesh.address[0] != "127.0.0.1"
+
+    with services[0], Client(tmp_path / "mx1") as first, Client(tmp_path / "mx2") as second, ExitStack() as running:
+        running.enter_context(services[1])
+        second.cluster.join(first.cluster.invite("mx2", ["127.0.0.12"]))
+        eventually(lambda: second.cluster.state() == "member")
+        monkeypatch.setattr(restarts, "PORT_SECONDS", 0.05)
+        if partner != "removed":
+            running.close()
+        if partner == "down at the dismantling":
+            with pytest.raises(raftcluster.Incomplete):
+                first.cluster.dismantle("test")
+        else:
+            first.members.remove("mx2")
+        if partner == "removed":
+            eventually(lambda: second.cluster.state() == "standalone")
+        monkeypatch.setattr(firewall_rules, "RUNNING_REMOVED_SECONDS", 0)
+        if partner != "removed":
+            first.cluster.leave()
+            assert is_open()
+            monkeypatch.setattr(firewall_rules, "ABSENT_REMOVED_SECONDS", 0)
+            monkeypatch.setattr(firewall_rules, "FORMER_DAYS", 0)
+        eventually(lambda: not is_open())
+        first.config.set("works", True)
+        monkeypatch.setattr(restarts, "PORT_SECONDS", 60)
+        assert first.cluster.invite("mx3", ["127.0.0.13"]).startswith("127.0.0.11:")
+
+
+def test_preview_can_be_repeated_along_with_a_join_that_has_used_its_invitation(monkeypatch):
+    def fail(*_):
+        raise StorageFull("the disk is full")
+
+    with Cluster(2, standalone=True) as cluster:
+        second = host(cluster, 1)
+        cluster.client(1).config.set("spam/threshold", 7)
+        invitation = host(cluster, 0).invite("mx1", ["127.0.0.1"])
+        with monkeypatch.context() as patch:
+            patch.setattr(keeping_data, "_decide", fail)
+            with pytest.raises(StorageFull):
+                second.join(invitation)
+        for _ in range(2):
+            assert second.join(invitation, dry_run=True).replaced == {"config": ["spam/threshold"]}
+            second.join(invitation)
+        eventually(lambda: second.state() == "member")
 
 
 def test_only_the_control_socket_of_a_standalone_service_has_the_steps(tmp_path):

@@ -121,7 +121,7 @@ def test_long_list_and_the_checks_behind_it_wait_for_the_next_node(joining):
     with Worker(path) as worker, ThreadPoolExecutor(2) as pool:
         finish = begin()
         listed = pool.submit(worker.greylist.check_many, mails, deadline=4)
-        eventually(lambda: internals(worker).connection().postponed_until)
+        eventually(lambda: worker._client.connection().postponed_until)
         single = pool.submit(asyncio.run, worker.greylist.acheck(**MAIL, deadline=4))
         assert not wait([listed, single], 4 + OVERDUE_SECONDS, "FIRST_COMPLETED").done
         finish()
