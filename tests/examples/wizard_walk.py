@@ -31,6 +31,8 @@ SECONDS = 120.0
 """How long the wizard may refuse a step that has to succeed."""
 PATIENCE_SECONDS = 4.0
 """How long the administrator waits for a step under faults. The next one then overlaps with it."""
+FAULT_SECONDS = 2.0
+"""The longest time between the beginning of a step and a fault."""
 PAUSE_SECONDS = 0.25
 """The pause between two requests of a sender, which only limits the load."""
 WEIGHTS = {"invite": 1, "join": 8, "import": 2, "remove": 3, "leave": 3, "dismantle": 3}
@@ -319,7 +321,8 @@ class Walk:
             step.hosts[0].arm(self._random.choice(step.failpoints))
         self._steps.append(running := self._threads.submit(self._attempt, step))
         if fault in ("kill", "stop"):
-            wait([running], 0.01 * 200 ** self._random.random())
+            # The other hosts go on working after the step has returned, so the fault may come later.
+            threading.Event().wait(FAULT_SECONDS * self._random.random() ** 2)
             victim = self._random.choice([*step.hosts, *self._hosts])
             is_power_failure = fault == "kill" and self._random.random() < 0.15
             for host in self._hosts if is_power_failure else [victim]:
