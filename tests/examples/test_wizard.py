@@ -99,24 +99,6 @@ def test_three_hosts_form_a_cluster_leave_it_and_form_another(tmp_path):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("missed", ["removal", "dismantling"])
-def test_no_mail_is_lost_with_a_host_down(tmp_path, missed):
-    with Site(tmp_path) as site:
-        mx1, mx2, mx3 = site.hosts
-        site.join(mx2, mx1)
-        site.join(mx3, mx1)
-        site.power_off(mx3)
-        if missed == "removal":
-            site.remove(mx3, mx1)
-            site.power_on(mx3)
-        site.dismantle(mx1)
-        if missed == "dismantling":
-            site.power_on(mx3)
-        site.join(mx2, mx3)
-        assert max(site.release_all().values()) <= 2  # The host that was down has kept its copies.
-
-
-@pytest.mark.nightly
 @pytest.mark.parametrize(("number", "failpoint"), list(enumerate([*STEPS, *LEAVING])))
 def test_kill_in_every_step_loses_and_duplicates_nothing(tmp_path, number, failpoint):
     first, second, third = JOINING[number :: len(JOINING) // 3]

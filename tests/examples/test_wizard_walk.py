@@ -33,11 +33,13 @@ def test_steps_without_faults_defer_and_duplicate_no_mail(tmp_path, seed):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_hosts_return_to_standalone_with_all_mail_after_kills(tmp_path, seed):
-    with Walk(tmp_path, seed, size=3 + seed % 2) as walk:
-        for _ in range(2):  # Under faults, few clusters grow large.
-            walk.step_without_faults({"join": 1})
+    size = 3 + seed % 2
+    with Walk(tmp_path, seed, size) as walk:
+        walk.form_cluster(3)  # Under faults, few clusters grow large.
         for _ in range(STEPS):
             walk.step_with_faults()
+        walk.return_to_standalone()
+        walk.form_cluster(size)  # Nothing that an interrupted step has left behind is in the way.
         walk.return_to_standalone()
         walk.check_nothing_is_lost()
     note(f"seed {seed}: {dict(walk.counts)}")

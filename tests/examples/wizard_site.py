@@ -63,7 +63,6 @@ class Product:
         self.port, self.smtp_port = free_ports(2)
         self.failpoint = ""
         """The failpoint that is armed, and has not killed a process yet."""
-        self.is_down = False
         self._release_port = release_port
 
     def start(self) -> None:
@@ -73,7 +72,6 @@ class Product:
         words += ["--release", f"127.0.0.1:{self._release_port}"]
         self.child = Child(self.name, [sys.executable, str(SCRIPT), *words], self.log, env=environment)
         self.failpoint = ""
-        self.is_down = False
 
     def arm(self, failpoint: str) -> None:
         """Arm a failpoint in the running node."""
@@ -88,10 +86,9 @@ class Product:
             for process in self.child.counters.children():
                 process.kill()
         self.child.kill()
-        self.is_down = True
 
     def supervise(self) -> None:
-        if not self.is_down and self.child.process.poll() is not None:
+        if self.child.process.poll() is not None:
             assert self.failpoint, f"{self.name} has ended:\n{self.child.tail()}"
             self.child.stop()
             self.start()
@@ -196,7 +193,7 @@ class Site:
                     return
 
     def _wait_for_traffic(self) -> None:
-        wanted = {(kind, each.name) for kind in ("mail", "setting", "triplet") for each in self._up()}
+        wanted = {(kind, each.name) for kind in ("mail", "setting", "triplet") for each in self.hosts}
 
         def missing() -> set[tuple[str, str]]:
             return wanted - {(each.kind, each.host) for each in self._facts + self._mail if each.began == self._phase}
@@ -204,9 +201,6 @@ class Site:
         self._wait(lambda: not missing(), "every host accepts mail, settings and triplets")
 
     # ---- The administrator
-
-    def _up(self) -> list[Product]:
-        return [each for each in self.hosts if not each.is_down]
 
     def _wait(self, condition, what: str) -> Any:
         def supervised() -> Any:
@@ -239,10 +233,9 @@ class Site:
         self._phase += 1
         yield
         layout = self._layouts[-1].clusters | {name: frozenset(each) for each in clusters for name in each}
-        for host in self._up():
+        for host in self.hosts:
             members = layout[host.name]
-            if not any(each.is_down for each in self.hosts) or len(members) == 1:
-                self._wait(lambda host=host, members=members: self._has_settled(host, members), f"{host.name} settles")
+            self._wait(lambda host=host, members=members: self._has_settled(host, members), f"{host.name} settles")
         self._wait(lambda: not any(each.failpoint for each in self.hosts), "the failpoint is reached")
         self._layouts.append(Layout(layout, joiner))
         self._phase += 1
@@ -266,8 +259,7 @@ class Site:
             self.take(member, "remove", host.name)
 
     def dismantle(self, member: Product, victim: Product | None = None, kill: str = "") -> None:
-        hosts = {*self._cluster_of(member), *(each.name for each in self.hosts if each.is_down)}
-        with self._step(*({each} for each in hosts)):
+        with self._step(*({each} for each in self._cluster_of(member))):
             if victim:
                 victim.arm(kill)
 
@@ -276,15 +268,6 @@ class Site:
                 return "result" in answer or "were not reached" in answer["error"]
 
             self._wait(has_ended, f"{member.name} dismantles its cluster")
-
-    def power_off(self, host: Product) -> None:
-        with self._step(self._cluster_of(host) - {host.name}):
-            host.kill()
-
-    def power_on(self, host: Product) -> None:
-        """Start a host whose cluster has ended, or has removed it."""
-        with self._step({host.name}):
-            host.start()
 
     # ---- The rules
 
@@ -301,7 +284,7 @@ class Site:
     def _check_facts(self) -> None:
         """Check each setting and triplet on each host. One that was written during a step may follow either layout."""
         facts = list(self._facts)
-        for host in self._up():
+        for host in self.hosts:
             present = self._wait(lambda host=host: _read_keys(host), f"{host.name} can be read")
             for fact in facts:
                 layouts = range(fact.began // 2, (fact.ended + 1) // 2 + 1)

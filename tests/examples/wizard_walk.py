@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
 from itertools import count, permutations
 from pathlib import Path
 from typing import NamedTuple, Self
@@ -212,6 +212,7 @@ class Walk:
         self._random = random.Random(seed)
         self._hosts = [Host(folder, number + 1) for number in range(size)]
         self._steps: list[Future[bool]] = []
+        self._failed: Step | None = None
         self.counts = Counter[str]()
 
     def __enter__(self) -> Self:
@@ -253,7 +254,7 @@ class Walk:
 
     # ---- The steps
 
-    def _choose_step(self, weights: dict[str, int]) -> Step | None:
+    def _choose_step(self) -> Step | None:
         """Choose among the steps that the wizard offers on the hosts that answer."""
         views = {host: names for host in self._hosts if host.is_up and (names := host.members())}
         offers = defaultdict[str, list[Step]](list)
@@ -267,17 +268,17 @@ class Walk:
                 if views.get(joiner) == {joiner.name} and joiner.name not in names:
                     offer("invite", [host], RENAMES, partial(_invite, joiner, host))
                     for _ in range(len(names) ** 2):  # Large clusters would otherwise be rare.
-                        offer("join", [joiner, host], JOINING, partial(_join, joiner, host))
+                        offer("join", [joiner, host], JOINING, _joining(joiner, host))
                         offer("import", [joiner, host], JOINING, partial(_import, joiner, host))
             for other in others:
                 offer("remove", [other, host], ENDING, partial(host.client.members.remove, other.name))
             if others:
                 offer("leave", [host], ENDING, partial(_leave, host))
                 offer("dismantle", [self._random.choice([host, *others]), host], ENDING, partial(_dismantle, host))
-        kinds = [each for each in weights if offers[each]]
+        kinds = [each for each in WEIGHTS if offers[each]]
         if not kinds:
             return None
-        (kind,) = self._random.choices(kinds, [weights[each] for each in kinds])
+        (kind,) = self._random.choices(kinds, [WEIGHTS[each] for each in kinds])
         return self._random.choice(offers[kind])
 
     def _attempt(self, step: Step) -> bool:
@@ -290,10 +291,13 @@ class Walk:
         note(f"{step} is done")
         return True
 
-    def step_without_faults(self, weights: dict[str, int] = WEIGHTS) -> None:
-        """Take a step, which has to succeed, and wait until the hosts agree on their clusters."""
-        step = self._choose_step(weights)
+    def step_without_faults(self) -> None:
+        step = self._choose_step()
         assert step is not None
+        self._take(step)
+
+    def _take(self, step: Step) -> None:
+        """Take a step, which has to succeed, and wait until the hosts agree on their clusters."""
         self.counts[step.kind] += 1
         self._wait(partial(self._attempt, step), f"{step} succeeds")
 
@@ -304,6 +308,12 @@ class Walk:
 
         self._wait(have_settled, "the hosts agree on their clusters")
 
+    def form_cluster(self, size: int) -> None:
+        """Join hosts until a cluster has `size` members. All hosts must be standalone."""
+        first, *joiners = self._random.sample(self._hosts, size)
+        for joiner in joiners:
+            self._take(Step("join", [joiner, first], [], _joining(joiner, first)))
+
     def step_with_faults(self) -> None:
         """Start some of the hosts that are down, and take a step, before or during which a host may go down."""
         self._note_crashes()
@@ -312,7 +322,9 @@ class Walk:
                 host.start()
                 if self._random.random() < 0.8:
                     self._wait(host.members, f"{host} answers")
-        step = self._choose_step(WEIGHTS)
+        # After an error, the manual advises taking the same step again.
+        repeats = self._failed is not None and self._random.random() < 0.4
+        step = self._failed if repeats else self._choose_step()
         if step is None:
             return
         self.counts[step.kind] += 1
@@ -330,6 +342,7 @@ class Walk:
                     self.counts[fault] += 1
                     host.kill() if fault == "kill" else host.stop()
         wait([running], PATIENCE_SECONDS)
+        self._failed = step if running.done() and not running.result() else None
 
     # ---- The way back
 
@@ -377,8 +390,10 @@ def _invite(joiner: Host, member: Host) -> str:
     return member.client.cluster.invite(joiner.name, [joiner.ip])
 
 
-def _join(joiner: Host, member: Host) -> None:
-    joiner.client.cluster.join(_invite(joiner, member))
+def _joining(joiner: Host, member: Host) -> Callable[[], object]:
+    """Return a join that keeps its invitation when it is repeated."""
+    invitation = cache(partial(_invite, joiner, member))
+    return lambda: joiner.client.cluster.join(invitation())
 
 
 def _import(joiner: Host, member: Host) -> None:
