@@ -100,13 +100,18 @@ class Host:
     def _is_crash(self, status: int) -> bool:
         return self._is_armed and status == -signal.SIGKILL
 
+    def answers(self) -> bool:
+        with suppress(RaftclusterError):
+            return bool(self.client.cluster_id)
+        return False
+
     def state(self) -> str:
         with suppress(RaftclusterError):
             return self.client.cluster.state()
         return "down"
 
     def members(self) -> set[str]:
-        """Return the names that the host lists, or none if it does not answer."""
+        """Return the names that the host lists, or none if it does not answer or has no state yet."""
         with suppress(RaftclusterError):
             return {each.name for each in self.client.members.list()}
         return set()
@@ -256,7 +261,7 @@ class Walk:
 
     def _choose_step(self) -> Step | None:
         """Choose among the steps that the wizard offers on the hosts that answer."""
-        views = {host: names for host in self._hosts if host.is_up and (names := host.members())}
+        views = {host: host.members() for host in self._hosts if host.is_up and host.answers()}
         offers = defaultdict[str, list[Step]](list)
 
         def offer(kind: str, hosts: list[Host], failpoints: list[str], take: Callable[[], object]) -> None:
@@ -265,14 +270,14 @@ class Walk:
         for host, names in views.items():
             others = [each for each in self._hosts if each is not host and each.name in names]
             for joiner in self._hosts:
-                if views.get(joiner) == {joiner.name} and joiner.name not in names:
+                if joiner is not host and views.get(joiner) == {joiner.name} and joiner.name not in names:
                     offer("invite", [host], RENAMES, partial(_invite, joiner, host))
                     for _ in range(len(names) ** 2):  # Large clusters would otherwise be rare.
                         offer("join", [joiner, host], JOINING, _joining(joiner, host))
                         offer("import", [joiner, host], JOINING, partial(_import, joiner, host))
             for other in others:
                 offer("remove", [other, host], ENDING, partial(host.client.members.remove, other.name))
-            if others:
+            if names != {host.name}:
                 offer("leave", [host], ENDING, partial(_leave, host))
                 offer("dismantle", [self._random.choice([host, *others]), host], ENDING, partial(_dismantle, host))
         kinds = [each for each in WEIGHTS if offers[each]]
@@ -321,7 +326,7 @@ class Walk:
             if not host.is_up and self._random.random() < 0.5:
                 host.start()
                 if self._random.random() < 0.8:
-                    self._wait(host.members, f"{host} answers")
+                    self._wait(host.answers, f"{host} answers")
         # After an error, the manual advises taking the same step again.
         repeats = self._failed is not None and self._random.random() < 0.4
         step = self._failed if repeats else self._choose_step()
@@ -359,7 +364,7 @@ class Walk:
             for host in hosts:
                 if not host.is_up:
                     host.start()
-                self._wait(host.members, f"{host} answers")
+                self._wait(host.answers, f"{host} answers")
                 self._wait(partial(self._attempt, Step("leave", [host], [], partial(_leave, host))), f"{host} leaves")
             self._wait(lambda: all(each.done() for each in self._steps), "all steps have returned")
         self.counts["succeeded under faults"] = sum(each.result() for each in self._steps)
