@@ -23,6 +23,7 @@ from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageR
 from raftcluster.internal import failpoints, limits
 from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.copies.census import Census
+from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import AlreadyDelivered
 from raftcluster.mail.quarantine.proposals import propose
@@ -127,6 +128,21 @@ def test_dismantled_members_keep_the_state_and_the_mail_that_they_received(three
                 assert [each["fields"]["event_id"] for each in events if each["event"] == name] == [event_id]
             assert node.destroy("test", every_node=True, keep_data=True) == event_id
             assert not (three.path(number) / "quarantine-former").exists()
+
+
+def test_message_whose_receiver_gets_the_file_only_after_its_claims_is_on_one_host(three, monkeypatch):
+    """A host that has just joined again is still fetching the mail that it had received earlier."""
+    ident = hold(three[2])
+    wait_for_copies(three, [ident])
+    can_release = MessageDivision._can_release
+
+    def has_file_in_time(division, message, is_reading):
+        return division._context.host.name != "mx2" and can_release(division, message, is_reading)
+
+    monkeypatch.setattr(MessageDivision, "_can_release", has_file_in_time)
+    three[0].destroy("test", every_node=True, keep_data=True)
+    with ExitStack() as stack:
+        assert [held(reopen(stack, three, number)) for number in range(3)] == [set(), set(), {ident}]
 
 
 def test_mail_of_a_host_that_is_down_goes_to_one_member_and_stays_on_that_host(three):

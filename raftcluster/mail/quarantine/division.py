@@ -2,7 +2,8 @@
 
 When a cluster is dismantled, each member claims the messages of which it has an intact file, and the first claim in the
 log wins. A member leaves a message to the host that received it, if that host is up and has the file. The mail server
-there may send the message again, and only that host would recognize it.
+there may send the message again, and only that host would recognize it. That host may have fetched the file after
+making its own claims, so the member also claims the message in its name, provided that the file was verified.
 
 When a running member is removed, the remaining cluster keeps all messages. The member accepts no new ones from the time
 at which the others start to check that they have its files.
@@ -74,7 +75,7 @@ class MessageDivision(Divisible):
                 if self._can_release(message, is_reading=time.monotonic() < end_of_reading):
                     usable.append(message)
                 on_progress()
-            left = self._left_to_receivers(usable, time.monotonic() < end_of_reading, on_progress)
+            left = self._leave_to_receivers(usable, time.monotonic() < end_of_reading, on_progress)
             if ids := sorted({each.content.id for each in usable} - left):
                 propose(host, ["keep", host.id, [*ids]], deadline=PROPOSAL_SECONDS)
         # Without the outcome of a release, the host that keeps the message would deliver it again.
@@ -89,10 +90,10 @@ class MessageDivision(Divisible):
             return not is_reading or hashlib.file_digest(file, "sha256").digest() == message.content.digest  # type: ignore[call-overload]
         return False
 
-    def _left_to_receivers(
+    def _leave_to_receivers(
         self, messages: Sequence[HeldMessage], is_reading: bool, on_progress: Callable[[], None]
     ) -> set[bytes]:
-        """Return the ids of the messages that another member has received, and is able to claim."""
+        """Leave messages to the members that have received them and are able to keep them. Return their ids."""
         links = self._context.links.links()
         peers = {each.name: each.node_id for each in self._context.node.members.list() if each.node_id in links}
         left: set[bytes] = set()
@@ -106,9 +107,13 @@ class MessageDivision(Divisible):
                 questions[peer].append(message.content)
         ask = ask_for_states if is_reading else ask_for_presence
         for peer, contents in questions.items():
-            with suppress(RaftclusterError):  # This node then claims them.
-                states = zip(contents, ask(self._context.links, peer, contents, on_progress), strict=True)
-                left.update(each.id for each, state in states if state in ("intact", "unchecked"))
+            try:
+                states = list(zip(contents, ask(self._context.links, peer, contents, on_progress), strict=True))
+            except RaftclusterError:  # This node then claims them.
+                continue
+            left.update(each.id for each, state in states if state in ("intact", "unchecked"))
+            if verified := [each.id for each, state in states if state == "intact"]:
+                propose(self._context.host, ["keep", peer, [*verified]], deadline=PROPOSAL_SECONDS)
         return left
 
     # ---- Removal of a member
@@ -156,6 +161,7 @@ def _kept_elsewhere(tables: ReadTables, view: ClusterView, node_id: str) -> Call
     """Return a function that tells whether the log proves that another host keeps a message."""
     if view.destruction is not None:
         # The end of this node's log may be uncommitted. But a member reports only after its claims were committed.
+        # One made in a receiver's name may not be, but that host has the file, and yields only to committed claims.
         others = set(view.destruction.recorded) - {node_id}
         return lambda message: machine.read_keeper(tables, message.content.id) in others
 
