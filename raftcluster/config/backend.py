@@ -9,19 +9,12 @@ from functools import partial
 
 from raftcluster import codec
 from raftcluster.config import history
-from raftcluster.config.history import Difference
 from raftcluster.config.local_keys import LocalRows, LocalValues
-from raftcluster.config.machine import (
-    NAME,
-    ChangePage,
-    ConfigVersion,
-    read_changes,
-    read_keys,
-    read_revision,
-)
+from raftcluster.config.machine import NAME, ChangePage, read_changes, read_keys, read_revision
 from raftcluster.config.prefix_copy import CopyPosition, Update, read_update
 from raftcluster.config.reconciler import REPORT_SECONDS, ConfigReconciler, report
 from raftcluster.config.registration import register_schema
+from raftcluster.config.results import ConfigVersion, Difference
 from raftcluster.config.rules import (
     KeyFilter,
     any_key,

@@ -30,6 +30,7 @@ from raftcluster.config.machine import (
     read_revision,
 )
 from raftcluster.config.paging import PageBudget, scan_lazily
+from raftcluster.config.results import Proof
 from raftcluster.errors import FrameError
 from raftcluster.internal.machines.machine_parts import NUMBER, STATE, read_number
 from raftcluster.machine import ReadTables
@@ -48,19 +49,6 @@ class ProofPosition(NamedTuple):
     bad: int | None = None
     """The first revision found to be altered, if any."""
     reason: str = ""
-
-
-class Proof(NamedTuple):
-    """The result of verifying the hash chain of the configuration's history."""
-
-    first: int
-    """The oldest revision whose change is still retained. The chain starts there."""
-    last: int
-    digest: str
-    """The hex digest of the newest change. It is the same on all nodes that are at the same revision."""
-    bad: int | None
-    """The first revision that was altered, or None if none was."""
-    reason: str
 
 
 def read_proof(tables: ReadTables, position: ProofPosition) -> Proof:

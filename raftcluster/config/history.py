@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.config import limits
-from raftcluster.config.change_chain import Proof, ProofPosition, prove, read_proof
+from raftcluster.config.change_chain import ProofPosition, prove, read_proof
 from raftcluster.config.machine import (
     NAME,
     ChangePage,
-    ConfigVersion,
     KeyVersions,
     read_at,
     read_changed_keys,
     read_log,
     read_revision,
 )
+from raftcluster.config.results import ConfigVersion, Difference, Proof
 from raftcluster.config.rules import KeyFilter, any_key, check_prefix, check_revision
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import to_count
@@ -36,15 +36,6 @@ OWN_KEYS: Final = (("files/", re.compile(f"files/{SHARED_FILE_NAME}")), (ACCESS_
 RECENT_CHANGES: Final = 200
 """Up to this many changes apart, two revisions are compared only in the keys that changed between them."""
 ROWS: Final = 100  # rows verified per step
-
-
-class Difference(NamedTuple):
-    """A key with different values at two revisions."""
-
-    key: str
-    before: ConfigVersion | None
-    """The version at the first revision, or None if the key was not set."""
-    after: ConfigVersion | None
 
 
 class History:

@@ -52,6 +52,7 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.config import blobs, limits
 from raftcluster.config.paging import PageBudget, scan_lazily
+from raftcluster.config.results import ApplyReport, ConfigVersion, Schema
 from raftcluster.config.rules import (
     NODES,
     Forgotten,
@@ -134,28 +135,6 @@ class KeyHistory(NamedTuple):
     """The total size of the retained versions."""
 
 
-class ConfigVersion(NamedTuple):
-    """One version of a configuration key: its value and the details of the change that created it."""
-
-    key: str
-    revision: int
-    value: Value
-    author: str
-    reason: str
-    node: str
-    """The name of the node on which the change was made."""
-    time: int
-    """Cluster time of the change, in milliseconds."""
-    number: int
-    """The sequence number of this change among the key's changes, starting at 1."""
-    deleted: bool = False
-
-    @property
-    def position(self) -> str:
-        """The `since` with which a watch resumes after this change. The changes of a transaction share a revision."""
-        return f"{self.revision}:{self.key}"
-
-
 class PackedVersion(NamedTuple):
     """A version as it is stored. Unpacking costs far more than copying, so it is best done off the tick thread."""
 
@@ -185,27 +164,6 @@ class ChangePage(NamedTuple):
     changes: list[ConfigVersion]
     reached: int
     """The last revision that the page covers. The next page continues from there."""
-
-
-class Schema(NamedTuple):
-    """The schema of the values below `prefix`."""
-
-    prefix: str
-    version: int
-    document: dict[str, Value]
-
-
-class ApplyReport(NamedTuple):
-    """A node's progress in applying the configuration through its callbacks. See `Config.apply`."""
-
-    node_id: str
-    node: str
-    revision: int
-    """The revision that all of the node's callbacks have applied."""
-    problem: str
-    """Why the node has not applied the newest revision. Empty if nothing has failed."""
-    time: int
-    """Cluster time of the report, in milliseconds."""
 
 
 class ConfigMachine(GatedMachine):

@@ -15,7 +15,8 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.config import limits
-from raftcluster.config.machine import NAME, Schema, read_schema
+from raftcluster.config.machine import NAME, read_schema
+from raftcluster.config.results import Schema
 from raftcluster.config.rules import InvalidValue, canonical, check_key, pack_value, shared_key
 from raftcluster.config.schema import check_document
 from raftcluster.errors import Rejected, Unavailable

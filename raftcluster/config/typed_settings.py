@@ -20,10 +20,11 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, overload
 
 from raftcluster.codec import Value
-from raftcluster.config.machine import NAME, SCHEMAS, VALUES, Schema, read_schema
+from raftcluster.config.machine import NAME, SCHEMAS, VALUES, read_schema
 from raftcluster.config.paging import PageBudget
 from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
+from raftcluster.config.results import Schema
 from raftcluster.config.rules import KINDS, InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
 from raftcluster.config.usable_values import Version, usable_values

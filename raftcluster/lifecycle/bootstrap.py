@@ -31,12 +31,12 @@ from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_exte
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.machine import StateMachine
 from raftcluster.membership import certs
-from raftcluster.membership.certs import CertificateReport
 from raftcluster.membership.changes.address_change import is_wildcard, listening_for
 from raftcluster.membership.joining import creation
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.join import Joined, JoinRequestFile, Offer
 from raftcluster.membership.joining.node_record import NO_TABLE_YET, WANTS_FIREWALL, has_mail
+from raftcluster.membership.results import CertificateReport
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.migration import Migration

@@ -10,8 +10,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from typing import Any
 
-from raftcluster.config.change_chain import Proof, ProofPosition, prove, read_proof
+from raftcluster.config.change_chain import ProofPosition, prove, read_proof
 from raftcluster.config.machine import CHANGES, NAME
+from raftcluster.config.results import Proof
 from raftcluster.consensus import recovery, voter_set
 from raftcluster.consensus.entry_fields import COMMAND, INDEX
 from raftcluster.errors import DataVersion

@@ -8,8 +8,7 @@ from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, Tokens
-from raftcluster.membership.certs import Certs
+from raftcluster.membership.interface import DEFAULT_TOKEN_LIFETIME, CertsInterface, MembersInterface, TokensInterface
 from raftcluster.transport.certificates import Token
 
 CALLS: Final = CallTable(workers=False)
@@ -48,38 +47,42 @@ CALLS.add(SocketCall("members.is_following", api=_is_following, run=_is_followin
 class RemoteMembers(ApiPart):
     """`Node.members` in another process."""
 
-    facts, afacts = CALLS.call("members.facts", Members.facts, right="read")
-    features, afeatures = CALLS.call("members.features", Members.features, right="read")
-    list, alist = CALLS.call("members.list", Members.list, right="read")
-    get, aget = CALLS.call("members.get", Members.get, right="read")
-    preferred, apreferred = CALLS.call("members.preferred", Members.preferred, right="read")
-    prefer, aprefer = CALLS.call("members.prefer", Members.prefer, right="change")
-    log, alog = CALLS.call("members.log", Members.log)
-    invite, ainvite = CALLS.call("members.invite", Members.invite, _invite, decode=_to_token)
-    replace, areplace = CALLS.call("members.replace", Members.replace, _replace, decode=_to_token, waits="wait_s")
-    remove, aremove = CALLS.call("members.remove", Members.remove, waits="wait_s")
-    move, amove = CALLS.call("members.move", Members.move, waits="wait_s")
-    set_role, aset_role = CALLS.call("members.set_role", Members.set_role, waits="deadline")
-    enable_feature, aenable_feature = CALLS.call("members.enable_feature", Members.enable_feature, waits="deadline")
-    rename, arename = CALLS.call("members.rename", Members.rename)
-    confirm_clock, aconfirm_clock = CALLS.call("members.confirm_clock", Members.confirm_clock)
-    rename_product, arename_product = CALLS.call("members.rename_product", Members.rename_product)
+    facts, afacts = CALLS.call("members.facts", MembersInterface.facts, right="read")
+    features, afeatures = CALLS.call("members.features", MembersInterface.features, right="read")
+    list, alist = CALLS.call("members.list", MembersInterface.list, right="read")
+    get, aget = CALLS.call("members.get", MembersInterface.get, right="read")
+    preferred, apreferred = CALLS.call("members.preferred", MembersInterface.preferred, right="read")
+    prefer, aprefer = CALLS.call("members.prefer", MembersInterface.prefer, right="change")
+    log, alog = CALLS.call("members.log", MembersInterface.log)
+    invite, ainvite = CALLS.call("members.invite", MembersInterface.invite, _invite, decode=_to_token)
+    replace, areplace = CALLS.call(
+        "members.replace", MembersInterface.replace, _replace, decode=_to_token, waits="wait_s"
+    )
+    remove, aremove = CALLS.call("members.remove", MembersInterface.remove, waits="wait_s")
+    move, amove = CALLS.call("members.move", MembersInterface.move, waits="wait_s")
+    set_role, aset_role = CALLS.call("members.set_role", MembersInterface.set_role, waits="deadline")
+    enable_feature, aenable_feature = CALLS.call(
+        "members.enable_feature", MembersInterface.enable_feature, waits="deadline"
+    )
+    rename, arename = CALLS.call("members.rename", MembersInterface.rename)
+    confirm_clock, aconfirm_clock = CALLS.call("members.confirm_clock", MembersInterface.confirm_clock)
+    rename_product, arename_product = CALLS.call("members.rename_product", MembersInterface.rename_product)
 
 
 class RemoteTokens(ApiPart):
     """`Node.tokens` in another process."""
 
-    list, alist = CALLS.call("tokens.list", Tokens.list)
-    revoke, arevoke = CALLS.call("tokens.revoke", Tokens.revoke)
+    list, alist = CALLS.call("tokens.list", TokensInterface.list)
+    revoke, arevoke = CALLS.call("tokens.revoke", TokensInterface.revoke)
 
 
 class RemoteCerts(ApiPart):
     """`Node.certs` in another process."""
 
-    show, ashow = CALLS.call("certs.show", Certs.show, right="read")
-    progress, aprogress = CALLS.call("certs.progress", Certs.progress, right="read")
-    rotate, arotate = CALLS.call("certs.rotate", Certs.rotate)
-    abort, aabort = CALLS.call("certs.abort", Certs.abort)
-    wait, await_ = CALLS.call("certs.wait", Certs.wait, waits="seconds")
-    verify, averify = CALLS.call("certs.verify", Certs.verify)
-    export, aexport = CALLS.call("certs.export", Certs.export)
+    show, ashow = CALLS.call("certs.show", CertsInterface.show, right="read")
+    progress, aprogress = CALLS.call("certs.progress", CertsInterface.progress, right="read")
+    rotate, arotate = CALLS.call("certs.rotate", CertsInterface.rotate)
+    abort, aabort = CALLS.call("certs.abort", CertsInterface.abort)
+    wait, await_ = CALLS.call("certs.wait", CertsInterface.wait, waits="seconds")
+    verify, averify = CALLS.call("certs.verify", CertsInterface.verify)
+    export, aexport = CALLS.call("certs.export", CertsInterface.export)

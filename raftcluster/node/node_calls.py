@@ -15,7 +15,7 @@ from raftcluster.calls.items import Items
 from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
-from raftcluster.node.api import CoreNodeApi
+from raftcluster.node.interface import NodeInterface
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -91,10 +91,10 @@ CALLS.add(SocketCall("bury", api=_bury, run=_bury, workers=False))
 class NodeCalls(ApiPart):
     """The methods of `Node` that take one call each."""
 
-    status, astatus = CALLS.call("status", CoreNodeApi.status, workers=True, right="read")
-    overview, aoverview = CALLS.call("overview", CoreNodeApi.overview)
-    wait_ready, await_ready = CALLS.call("wait_ready", CoreNodeApi.wait_ready, waits="seconds")
-    audit, aaudit = CALLS.call("audit", CoreNodeApi.audit, right="change")
-    events, aevents = CALLS.listed("events", CoreNodeApi.events)
-    transfer, atransfer = CALLS.call("transfer", CoreNodeApi.transfer, waits="deadline", right="change")
-    destroy, adestroy = CALLS.call("destroy", CoreNodeApi.destroy)
+    status, astatus = CALLS.call("status", NodeInterface.status, workers=True, right="read")
+    overview, aoverview = CALLS.call("overview", NodeInterface.overview)
+    wait_ready, await_ready = CALLS.call("wait_ready", NodeInterface.wait_ready, waits="seconds")
+    audit, aaudit = CALLS.call("audit", NodeInterface.audit, right="change")
+    events, aevents = CALLS.listed("events", NodeInterface.events)
+    transfer, atransfer = CALLS.call("transfer", NodeInterface.transfer, waits="deadline", right="change")
+    destroy, adestroy = CALLS.call("destroy", NodeInterface.destroy)

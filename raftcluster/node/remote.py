@@ -7,7 +7,7 @@ from typing import Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.lifecycle.destruction import ClusterDestruction
-from raftcluster.node.teardown import Teardown
+from raftcluster.node.interface import TeardownInterface
 
 CALLS: Final = CallTable(workers=False)
 
@@ -15,8 +15,8 @@ CALLS: Final = CallTable(workers=False)
 class RemoteTeardown(ApiPart):
     """`Node.teardown` in another process."""
 
-    plan, aplan = CALLS.call("teardown.plan", Teardown.plan)
-    progress, aprogress = CALLS.call("teardown.progress", Teardown.progress)
+    plan, aplan = CALLS.call("teardown.plan", TeardownInterface.plan)
+    progress, aprogress = CALLS.call("teardown.progress", TeardownInterface.progress)
 
 
 class HostDestruction(ApiPart):

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import math
 from struct import Struct
-from typing import Final, Literal, NamedTuple, get_args
+from typing import Final, NamedTuple, get_args
 
 from raftcluster import codec
 from raftcluster.codec import Value
@@ -51,6 +51,7 @@ from raftcluster.internal.machines.machine_parts import (
 )
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.notifications import limits
+from raftcluster.notifications.results import Notification, Severity
 
 NOTIFICATIONS: Final = 5_000
 """Maximum number of notifications kept. With the largest payloads, they take up 40 MB."""
@@ -68,7 +69,6 @@ KEYS: Final = "keys"
 EXPIRIES: Final = "expiries"
 CURSORS: Final = "cursors"
 SWEEP: Final = 100  # maximum items removed per tick
-Severity = Literal["info", "warning", "error", "critical"]
 SEVERITIES: Final[tuple[Severity, ...]] = get_args(Severity)
 
 _LAST: Final = b"last"
@@ -76,31 +76,6 @@ _DROPPED: Final = b"dropped"
 _COUNT: Final = b"count"
 _CONSUMERS: Final = b"consumers"
 _EXPIRY: Final = Struct(">QQ")
-
-
-class Notification(NamedTuple):
-    """One notification in the stream. Its times are cluster time, in milliseconds since 1970."""
-
-    position: int
-    """Position in the stream. Positions increase and are never reused."""
-    severity: str
-    """One of `info`, `warning`, `error` and `critical`."""
-    text: str
-    """The human-readable message."""
-    key: str
-    """The deduplication key under which repeats are counted. May be empty."""
-    payload: Value
-    """Plain values that the publisher attached for programs to read."""
-    node: str
-    """Name of the node that published the notification."""
-    time: int
-    """Time of publication."""
-    expires: int
-    """Time at which the notification expires."""
-    repeats: int
-    """Number of times the same key was published again before the notification was acknowledged or expired."""
-    acknowledged: list[Value] | None
-    """The author, node and time of the acknowledgment, or None if the notification has not been acknowledged."""
 
 
 class NotificationPage(NamedTuple):

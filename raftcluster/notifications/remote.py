@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from operator import attrgetter
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftcluster.calls.call import Resumption, SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
@@ -17,8 +17,11 @@ from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind
 from raftcluster.internal.waiting.late_start import LateStartCursor
-from raftcluster.notifications.api import Notifications
-from raftcluster.notifications.machine import Notification
+from raftcluster.notifications.interface import NotificationsInterface
+from raftcluster.notifications.results import Notification
+
+if TYPE_CHECKING:
+    from raftcluster.notifications.api import Notifications
 
 CALLS: Final = CallTable({FellBehind.code: FellBehind})
 
@@ -52,19 +55,23 @@ _FOLLOW: Final = CALLS.add(
 class RemoteNotifications(ApiPart):
     """Remote proxy for `Node.notifications`."""
 
-    list, alist = CALLS.call("notifications.list", Notifications.list, right="read")
-    publish, apublish = CALLS.call("notifications.publish", Notifications.publish, right="change")
-    acknowledge, aacknowledge = CALLS.call("notifications.acknowledge", Notifications.acknowledge, right="change")
-    last, alast = CALLS.call("notifications.last", Notifications.last, right="read")
+    list, alist = CALLS.call("notifications.list", NotificationsInterface.list, right="read")
+    publish, apublish = CALLS.call("notifications.publish", NotificationsInterface.publish, right="change")
+    acknowledge, aacknowledge = CALLS.call(
+        "notifications.acknowledge", NotificationsInterface.acknowledge, right="change"
+    )
+    last, alast = CALLS.call("notifications.last", NotificationsInterface.last, right="read")
     cursor, acursor = CALLS.call(
         "notifications.cursor",
-        Notifications.cursor,
+        NotificationsInterface.cursor,
         run_in_loop=lambda node, **given: node.notifications.acursor(**given),
         right="read",
     )
-    advance, aadvance = CALLS.call("notifications.advance", Notifications.advance, is_brief=True, right="change")
-    seek, aseek = CALLS.call("notifications.seek", Notifications.seek, is_brief=True, right="change")
-    forget, aforget = CALLS.call("notifications.forget", Notifications.forget, is_brief=True, right="change")
+    advance, aadvance = CALLS.call(
+        "notifications.advance", NotificationsInterface.advance, is_brief=True, right="change"
+    )
+    seek, aseek = CALLS.call("notifications.seek", NotificationsInterface.seek, is_brief=True, right="change")
+    forget, aforget = CALLS.call("notifications.forget", NotificationsInterface.forget, is_brief=True, right="change")
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)

@@ -22,9 +22,9 @@ from typing import Any, Final, Literal, NamedTuple
 from raftcluster.codec import Value
 from raftcluster.config.api import Config, roll_back
 from raftcluster.config.backend import ConfigBackend
-from raftcluster.config.history import ACCESS_LINKS, SHARED_FILE_NAME, Difference, History
-from raftcluster.config.machine import ConfigVersion
+from raftcluster.config.history import ACCESS_LINKS, SHARED_FILE_NAME, History
 from raftcluster.config.prefix_copy import CopyPosition, Update
+from raftcluster.config.results import ConfigVersion, Difference
 from raftcluster.config.rules import shared_key
 from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.waiting import steps

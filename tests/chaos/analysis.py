@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.quarantine.machine import AlreadyDelivered
+from raftcluster.mail.quarantine.rules import AlreadyDelivered
 from raftcluster.objects.definition import NOT_ENABLED
 from tests.chaos.clients import CLAIM_SECONDS, HANDED_AGAIN
 from tests.chaos.recorder import load

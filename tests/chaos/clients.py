@@ -20,8 +20,8 @@ from raftcluster.internal.retries.request_ids import once
 from raftcluster.internal.waiting.aio import Iteration
 from raftcluster.leases.holder import Lease
 from raftcluster.leases.machine import LeaseLost
-from raftcluster.mail.quarantine.machine import DeliveryFailed
-from raftcluster.notifications.machine import Notification
+from raftcluster.mail.quarantine.rules import DeliveryFailed
+from raftcluster.notifications.results import Notification
 from tests.chaos import ledger
 from tests.chaos.recorder import Recorder
 from tests.checkers.objects import READS, Request

@@ -13,7 +13,8 @@ import pytest
 from raftcluster.config import history
 from raftcluster.config import limits as config_limits
 from raftcluster.config.api import Config
-from raftcluster.config.machine import ConfigMachine, ConfigVersion
+from raftcluster.config.machine import ConfigMachine
+from raftcluster.config.results import ConfigVersion
 from raftcluster.config.rules import CyclicValue, Forgotten, NodeLocal, RevisionMismatch, ValueTooLarge
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits

@@ -21,7 +21,7 @@ from raftcluster.codec import pack
 from raftcluster.config import limits as config_limits
 from raftcluster.config import uploads
 from raftcluster.config.blobs import parts_of, read_blob
-from raftcluster.config.machine import ConfigVersion
+from raftcluster.config.results import ConfigVersion
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.server.control_server import ControlServer

@@ -16,8 +16,8 @@ import pydantic
 import pytest
 
 from raftcluster import Rejected
-from raftcluster.config.machine import Schema
 from raftcluster.config.registration import is_covered_by
+from raftcluster.config.results import Schema
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.typed_settings import document_of
 from raftcluster.testing import Cluster

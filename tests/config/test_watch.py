@@ -10,7 +10,7 @@ import pytest
 
 from raftcluster import Node
 from raftcluster.codec import Value
-from raftcluster.config.machine import ConfigVersion
+from raftcluster.config.results import ConfigVersion
 from raftcluster.consensus.ports import Bounds
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually

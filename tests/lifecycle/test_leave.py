@@ -25,8 +25,8 @@ from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import AlreadyDelivered
 from raftcluster.mail.quarantine.proposals import propose
+from raftcluster.mail.quarantine.rules import AlreadyDelivered
 from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.storage.directory import LEAVE, archive, knows_removal

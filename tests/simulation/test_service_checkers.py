@@ -10,7 +10,8 @@ from raftcluster.internal import limits
 from raftcluster.leases.machine import LeaseMachine
 from raftcluster.mail.quarantine import machine as quarantine
 from raftcluster.mail.quarantine.machine import HeldMessage, Release, check_claimable
-from raftcluster.notifications.machine import Notification, NotificationPage, NotificationsMachine
+from raftcluster.notifications.machine import NotificationPage, NotificationsMachine
+from raftcluster.notifications.results import Notification
 from tests.simulation.services.leases import LeaseChecker
 from tests.simulation.services.lists import ListChecker
 from tests.simulation.services.notifications import NotificationChecker

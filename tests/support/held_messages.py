@@ -9,7 +9,7 @@ from typing import Any, BinaryIO
 
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import QuarantineMachine
-from raftcluster.mail.quarantine.search.search import SearchPage
+from raftcluster.mail.quarantine.results import SearchPage
 from tests.support.builders import make_quarantine
 from tests.support.local_host import LocalHost
 

@@ -20,6 +20,7 @@ from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.mail import postconf
 from raftcluster.mail.postfix.extension import USUAL_DIRECTORY
 from raftcluster.membership.api import Members
+from raftcluster.membership.interface import MembersInterface
 from raftcluster.membership.reconciliation import decisions, reconciler
 from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.membership.teardown import destruction as destruction_decisions
@@ -81,6 +82,11 @@ def with_the_usual_deadline() -> set[Callable[..., Any]]:
     }
 
 
+def _of_members(*names: str) -> list[Callable[..., Any]]:
+    """The methods of `node.members` with these names, and their declarations, from which clients take the defaults."""
+    return [getattr(kind, name) for kind in (Members, MembersInterface) for name in names]
+
+
 @pytest.fixture(scope="module")
 def long_call_deadlines() -> Iterator[None]:
     """Let a call without a deadline wait for half a minute.
@@ -91,9 +97,10 @@ def long_call_deadlines() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for call in with_the_usual_deadline():
             patch.setitem(call.__kwdefaults__, "deadline", PATIENCE_SECONDS)  # type: ignore[arg-type]
-        for call in (Members.remove, Members.replace, Members.move):
+        for call in _of_members("remove", "replace", "move"):
             patch.setitem(call.__kwdefaults__, "wait_s", 2 * PATIENCE_SECONDS)  # type: ignore[arg-type]
-        patch.setitem(Members.enable_feature.__kwdefaults__, "deadline", 2 * PATIENCE_SECONDS)  # type: ignore[arg-type]
+        for call in _of_members("enable_feature"):
+            patch.setitem(call.__kwdefaults__, "deadline", 2 * PATIENCE_SECONDS)  # type: ignore[arg-type]
         patch.setattr(limits, "CALL_SECONDS", PATIENCE_SECONDS)
         yield
 
@@ -182,7 +189,7 @@ def default_call_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     """Undo `long_call_deadlines`, for tests of calls that time out. Calls wait at most as long as in the product."""
     for call in with_the_usual_deadline():
         monkeypatch.setitem(call.__kwdefaults__, "deadline", USUAL_SECONDS)  # type: ignore[arg-type]
-    for call in (Members.remove, Members.replace, Members.move):
+    for call in _of_members("remove", "replace", "move"):
         monkeypatch.setitem(call.__kwdefaults__, "wait_s", USUAL_SECONDS)  # type: ignore[arg-type]
     monkeypatch.setattr(limits, "CALL_SECONDS", USUAL_SECONDS)
 

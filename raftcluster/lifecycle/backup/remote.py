@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
-from raftcluster.lifecycle.backup.schedule import ScheduledBackups
+from raftcluster.lifecycle.backup.interface import ScheduledBackupsInterface
 
 CALLS: Final = CallTable(workers=False)
 
@@ -19,6 +19,6 @@ class RemoteBackups(ApiPart):
         """Resolve a relative folder here, because the node has another working directory."""
         return {**arguments, "folder": os.path.abspath(arguments["folder"])}
 
-    schedule, aschedule = CALLS.call("backups.schedule", ScheduledBackups.schedule, prepare=_to_schedule)
-    cancel, acancel = CALLS.call("backups.cancel", ScheduledBackups.cancel)
-    status, astatus = CALLS.call("backups.status", ScheduledBackups.status, right="read")
+    schedule, aschedule = CALLS.call("backups.schedule", ScheduledBackupsInterface.schedule, prepare=_to_schedule)
+    cancel, acancel = CALLS.call("backups.cancel", ScheduledBackupsInterface.cancel)
+    status, astatus = CALLS.call("backups.status", ScheduledBackupsInterface.status, right="read")

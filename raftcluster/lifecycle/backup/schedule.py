@@ -31,6 +31,7 @@ from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.lifecycle.backup.file import save, summarize
+from raftcluster.lifecycle.backup.interface import DAY, ScheduledBackupsInterface
 from raftcluster.storage.directory import sync_directory
 
 BACKUP_LOOK_SECONDS: Final = 60.0
@@ -48,7 +49,6 @@ It is long enough to cover the wait for a checkpoint, or a slow fsync.
 log = get_queued_logger("raftcluster.backup")
 
 KEY: Final = "local/raftcluster/backup-schedule"
-DAY: Final = 86_400
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _PLAIN: Final = ".backup"
 _WITH_MAIL: Final = ".mail.backup"
@@ -260,7 +260,7 @@ class BackupScheduler:
 
 
 @plain_arguments()
-class ScheduledBackups:
+class ScheduledBackups(ScheduledBackupsInterface):
     """The backups that this node writes automatically. Available as `node.backups`.
 
     The methods may be called from any thread. Once there is a schedule, the backups are written on a dedicated thread.
@@ -272,23 +272,6 @@ class ScheduledBackups:
     def schedule(
         self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = True
     ) -> dict[str, Value]:
-        """Write backups to a folder at regular intervals. The schedule replaces any earlier one, and survives restarts.
-
-        Args:
-            folder: The folder for the files. It is created if it does not exist.
-            every: The interval between backups, in seconds or as a string with a unit. The first backup is written
-                immediately, unless the folder already has a recent enough one.
-            keep: How many of the newest backups to keep.
-            with_mail: Include the held messages, as `Node.backup` does. A backup that lacks some of them raises the
-                `backup` alarm until the next backup, and the newest complete backup is then kept as well.
-
-        Returns:
-            The new `status`.
-
-        Raises:
-            Rejected: An argument is invalid.
-            StorageRefusal: The node cannot write to the folder, or the folder would be deleted when the service stops.
-        """
         seconds = to_seconds(every, "every") if isinstance(every, str) else every
         wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep, "with_mail": with_mail})
         _check_not_private(wanted.folder)
@@ -305,15 +288,9 @@ class ScheduledBackups:
         return self.status()
 
     def cancel(self) -> None:
-        """Cancel the schedule, if there is one. Existing backup files are kept."""
         self._backend.cancel()
 
     def status(self) -> dict[str, Value]:
-        """Return the schedule and its state, or an empty dict if there is no schedule.
-
-        `files` lists the backups, oldest first, and `next` is the time of the next backup. `failure` says why backups
-        are currently failing or incomplete, and is "" if they are not.
-        """
         return self._backend.status()
 
     aschedule = twin(schedule)

@@ -11,13 +11,14 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, Literal, NamedTuple
+from typing import Final
 
 from raftcluster import codec
 from raftcluster.config.api import Config
 from raftcluster.config.history import History, reversal
 from raftcluster.config.machine import NAME as CONFIG
-from raftcluster.config.machine import ConfigVersion, read_sizes
+from raftcluster.config.machine import read_sizes
+from raftcluster.config.results import ConfigVersion
 from raftcluster.config.rules import NODES, RevisionMismatch, override, shared_key
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
@@ -30,6 +31,8 @@ from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack, with_text
+from raftcluster.mail.files.interface import SharedFilesInterface
+from raftcluster.mail.files.results import FileChange, FileRow, HostResult, Outcome
 from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.usage import Use, check_usable, find_uses
 from raftcluster.mail.files.writer import Writer
@@ -45,40 +48,8 @@ FILES_POLL_SECONDS: Final = 0.1
 """Polling interval while a change waits for the hosts' results."""
 
 
-Outcome = Literal["written", "left over", "absent", "failed", "late", "down", "own version", "no folder"]
-
-
-class FileChange(NamedTuple):
-    """The revision of a file after `put`, and whether `put` created that revision."""
-
-    revision: int
-    changed: bool
-
-
-class FileRow(NamedTuple):
-    """One version of a file: the cluster's, or a single host's if `node` is set."""
-
-    name: str
-    node: str | None
-    compressed: int | None
-    """The stored, compressed size, or None if the file was removed."""
-    revision: int
-    time: int
-    author: str
-    reason: str
-
-
-class HostResult(NamedTuple):
-    """The state of a file on one host."""
-
-    node: str
-    result: Outcome
-    problem: str = ""
-    """The cause of a failure, or why Postfix may not notice a file that was written."""
-
-
 @plain_arguments()
-class SharedFiles:
+class SharedFiles(SharedFilesInterface):
     """The files that every mail host has, such as Postfix's tables.
 
     The cluster stores each file with its history, and each node that has a folder for files writes them there. A host
@@ -116,32 +87,6 @@ class SharedFiles:
         reason: str = "",
         author: str = "",
     ) -> FileChange:
-        """Store the text of a file, unless the file already has that text.
-
-        If this host has Postfix, its `postmap` checks the text first. If this node also has a folder for files and
-        `node` is not given, a line is rejected if the Postfix setting that refers to the file cannot use it. A
-        duplicate entry in a `.table` file is stored as a comment. The hosts write the file afterward; use `results` to
-        wait for them.
-
-        Args:
-            name: The file's name. It ends in `.table`, `.cidr`, `.pcre`, `.regexp` or `.txt`.
-            content: The text as a `str`, or as `bytes` that are compressed with zlib.
-            node: Store the text for this member only.
-            force: Store the text even if it is empty, has lost half of the file's lines or keys, contains secrets, or
-                has a line that Postfix would probably not read as intended. Of two entries with the same key, the first
-                wins.
-            expect_revision: Store the text only if the file still has this revision. 0 means that there is no file.
-            reason, author: Why and by whom the file is changed, for its history.
-
-        Returns:
-            The file's `revision`, and in `changed` whether this call created it.
-
-        Raises:
-            RevisionMismatch: The file does not have the expected revision.
-            Rejected: The name or the text is invalid, the text needs `force`, `node` is not a member, or a capacity
-                limit is reached.
-            Refusal: The text could not be checked.
-        """
         key = _key(name, node)
         text = prepare(name, inflate(name, content), force=force)
         entry = self._config.entry(key, consistency="linearizable")  # This also brings the members up to date.
@@ -172,19 +117,6 @@ class SharedFiles:
         return FileChange(revision, True)
 
     def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersion:
-        """Return a stored version of a file.
-
-        For a version stored by `put`, `value` is the text, compressed with zlib.
-
-        Args:
-            name: The file's name.
-            node: Return this member's own version, or the cluster's if it has none.
-            revision: Return the file as it was at this revision instead of the current version.
-
-        Raises:
-            Rejected: There is no such file.
-            Unavailable: This node has no such file, and no quorum confirms that there is none.
-        """
         keys = (_key(name, node), _key(name, None))
 
         def find() -> ConfigVersion:
@@ -206,19 +138,6 @@ class SharedFiles:
 
     @draws_one_id
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
-        """Stop sharing a file. The hosts keep their copies, since Postfix defers mail when a table is missing.
-
-        Args:
-            name: The file's name.
-            node: Remove only this member's own version.
-            reason, author: Why and by whom the file is removed, for its history.
-
-        Returns:
-            The revision of the removal.
-
-        Raises:
-            Rejected: There is no such file.
-        """
         key = PREFIX + name  # Any name, so that a key of `config set` can be removed.
         if self._config.entry(key if node is None else override(node, key), consistency="linearizable") is None:
             if revision := self._first_revision():
@@ -227,12 +146,6 @@ class SharedFiles:
         return self._config.delete(key, node=node, reason=reason, author=author)
 
     def log(self, name: str = "", *, limit: int = 100) -> list[FileRow]:
-        """Return the latest changes, newest first.
-
-        Args:
-            name: Return only the changes of this file. By default, those of all files are returned.
-            limit: The maximum number of changes to return.
-        """
         limit = to_count(limit, "limit")
         found = [
             _row(each)
@@ -243,19 +156,6 @@ class SharedFiles:
 
     @draws_one_id
     def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRow]:
-        """Restore files as they were at a revision, together with the hosts' own versions, in one transaction.
-
-        Args:
-            revision: The revision to go back to.
-            name: The file to restore. By default all files are restored.
-            reason, author: Why and by whom the files are restored, for their history.
-
-        Returns:
-            The versions that the call created. Empty if nothing has changed since `revision`.
-
-        Raises:
-            Rejected: There is no such file, or the history does not reach back to `revision`.
-        """
         self._config.revision(consistency="linearizable")  # A node that is behind would miss changes to undo.
         changed = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
         found = [each for each in changed if _is_of_file(name, each.key)]
@@ -274,20 +174,6 @@ class SharedFiles:
     def results(
         self, name: str, revision: int, *, node: str | None = None, deadline: float = limits.FILES_WAIT_SECONDS
     ) -> list[HostResult]:
-        """Wait until the hosts have applied a change to a file, and return each host's result.
-
-        Args:
-            name: The file's name.
-            revision: The revision of the change.
-            node: Ask only this member, about its own version.
-            deadline: The timeout in seconds.
-
-        Returns:
-            A row for each host, with one of the following values in `result`. `written` and `absent` mean that the host
-            has applied the change, and `left over` that it keeps its copy of a removed file. With `failed`, the row's
-            `problem` gives the cause. A host is `late` if it is running but has no result by the deadline, and `down`
-            if it has no link. `own version` and `no folder` mean that the change does not affect the host.
-        """
         end = time.monotonic() + deadline
         overrides = set() if node else set(self._config.keys(f"{NODES}/"))
         entry = self._config.effective(PREFIX + name, node) if node else self._config.entry(PREFIX + name)
@@ -313,14 +199,12 @@ class SharedFiles:
             time.sleep(FILES_POLL_SECONDS)
 
     def hosts(self) -> list[dict[str, object]]:
-        """Return a dict for each member, with its name as `node`, its `state`, and the `files` of its status."""
         return [
             {"node": each["name"], "state": each["state"], "files": each["status"] and each["status"].get("files")}
             for each in self._overview()["members"]
         ]
 
     def stored(self) -> list[FileRow]:
-        """Return the current version of each file: first those of the cluster, and then those of single hosts."""
         return [_row(entry) for key in self._keys() if (entry := self._config.entry(key))]
 
     def _prefixes(self, name: str) -> list[str]:

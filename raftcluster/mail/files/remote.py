@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import zlib
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.files import content, limits
-from raftcluster.mail.files.api import SharedFiles
+from raftcluster.mail.files.interface import SharedFilesInterface
+
+if TYPE_CHECKING:
+    from raftcluster.mail.files.api import SharedFiles
 
 CALLS: Final = CallTable(workers=False)
 
@@ -43,16 +46,16 @@ class RemoteFiles(ApiPart):
     def _to_results(self, arguments: dict[str, Any]) -> dict[str, Value]:
         return {"wait" if name == "deadline" else name: value for name, value in arguments.items()}
 
-    put, aput = CALLS.call("files.put", SharedFiles.put, prepare=_to_put, right="change")
-    get, aget = CALLS.call("files.get", SharedFiles.get, right="change")
-    remove, aremove = CALLS.call("files.remove", SharedFiles.remove, right="change")
-    log, alog = CALLS.call("files.log", SharedFiles.log, right="change")
-    rollback, arollback = CALLS.call("files.rollback", SharedFiles.rollback, right="change")
+    put, aput = CALLS.call("files.put", SharedFilesInterface.put, prepare=_to_put, right="change")
+    get, aget = CALLS.call("files.get", SharedFilesInterface.get, right="change")
+    remove, aremove = CALLS.call("files.remove", SharedFilesInterface.remove, right="change")
+    log, alog = CALLS.call("files.log", SharedFilesInterface.log, right="change")
+    rollback, arollback = CALLS.call("files.rollback", SharedFilesInterface.rollback, right="change")
     results, aresults = CALLS.call(
-        "files.results", SharedFiles.results, _results, prepare=_to_results, waits="wait", right="change"
+        "files.results", SharedFilesInterface.results, _results, prepare=_to_results, waits="wait", right="change"
     )
-    stored, astored = CALLS.call("files.stored", SharedFiles.stored, right="change")
-    hosts, ahosts = CALLS.call("files.hosts", SharedFiles.hosts, right="change")
+    stored, astored = CALLS.call("files.stored", SharedFilesInterface.stored, right="change")
+    hosts, ahosts = CALLS.call("files.hosts", SharedFilesInterface.hosts, right="change")
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
         """Like `get`, but return the `text` instead of the compressed `value`."""

@@ -12,12 +12,8 @@ from typing import BinaryIO
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import Host
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
-from raftcluster.mail.quarantine.machine import (
-    Content,
-    DeliveryFailed,
-    HeldMessage,
-    Tampered,
-)
+from raftcluster.mail.quarantine.machine import Content, HeldMessage
+from raftcluster.mail.quarantine.rules import DeliveryFailed, Tampered
 
 Deliver = Callable[[Envelope, Recipient, bytes, Callable[[], float]], str]
 """A function that delivers a message to one recipient, and returns the server's answer.

@@ -14,18 +14,15 @@ from raftcluster.internal.waiting import steps
 from raftcluster.mail.quarantine.attachment import Attachment, Deliver, OpenMessage
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.ids import make_id, to_ident
-from raftcluster.mail.quarantine.machine import (
-    NAME,
-    Content,
-    HeldMessage,
-    QuarantineFull,
-)
+from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage
 from raftcluster.mail.quarantine.messages import to_reason
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.release import Releaser
+from raftcluster.mail.quarantine.results import SearchPage
+from raftcluster.mail.quarantine.rules import QuarantineFull
 from raftcluster.mail.quarantine.search.matching import Terms
 from raftcluster.mail.quarantine.search.reading import END, STATE_ROWS
-from raftcluster.mail.quarantine.search.search import Search, SearchPage
+from raftcluster.mail.quarantine.search.search import Search
 from raftcluster.mail.quarantine.settings import (
     DEFAULT_RETENTION,
     cluster_remedy,

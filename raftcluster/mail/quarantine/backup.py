@@ -19,16 +19,9 @@ from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.copies.copies import fetch_copy
 from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.mail.quarantine.ids import time_of
-from raftcluster.mail.quarantine.machine import (
-    EXPIRIES,
-    MESSAGES,
-    NAME,
-    Content,
-    HeldMessage,
-    UnknownMessage,
-    read_message,
-)
+from raftcluster.mail.quarantine.machine import EXPIRIES, MESSAGES, NAME, Content, HeldMessage, read_message
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
+from raftcluster.mail.quarantine.rules import UnknownMessage
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import open_file, refusals
 

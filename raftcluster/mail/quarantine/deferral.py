@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftcluster.mail.quarantine.machine import DeliveryFailed
+from raftcluster.mail.quarantine.rules import DeliveryFailed
 
 
 class DeliveryDeferred(DeliveryFailed):

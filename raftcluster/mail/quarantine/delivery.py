@@ -24,8 +24,8 @@ from raftcluster.errors import OutcomeUnknown
 from raftcluster.mail.quarantine.attachment import Deliver as Deliver
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
-from raftcluster.mail.quarantine.machine import DeliveryFailed
 from raftcluster.mail.quarantine.marks import header_of, with_marks_renamed
+from raftcluster.mail.quarantine.rules import DeliveryFailed
 
 QUARANTINE_REPLY_SECONDS: Final = 600.0
 """Timeout for the reply to the final dot (RFC 5321, 4.5.3.2.6). It is long because giving up causes duplicates."""

@@ -35,10 +35,11 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
 from raftcluster.mail.quarantine.handing_back import HandingBack
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
-from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, UnknownMessage, read_message
+from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, read_message
 from raftcluster.mail.quarantine.reasons import to_recorded
 from raftcluster.mail.quarantine.receiver import LmtpReceiver
 from raftcluster.mail.quarantine.room import StoreRoom
+from raftcluster.mail.quarantine.rules import UnknownMessage
 from raftcluster.mail.quarantine.search.index import SearchIndex
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings

@@ -30,7 +30,7 @@ from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import BUSY, DataDecoder, Hold, IncomingMessage, Intake
-from raftcluster.mail.quarantine.machine import QuarantineFull
+from raftcluster.mail.quarantine.rules import QuarantineFull
 
 with warnings.catch_warnings():
     # aiosmtpd imports `typing.ByteString`, which is deprecated. That must not stop a node under `-W error`.

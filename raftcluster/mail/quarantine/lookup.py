@@ -7,7 +7,8 @@ from collections.abc import Callable
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.absence import look_up
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine.machine import NAME, UnknownMessage
+from raftcluster.mail.quarantine.machine import NAME
+from raftcluster.mail.quarantine.rules import UnknownMessage
 
 
 def query_message[T](host: Host, read: Callable[[ReadTables, int], T], consistency: Consistency = "local") -> T:

@@ -56,9 +56,8 @@ from typing import Final, Literal, NamedTuple
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.errors import Refusal, Rejected, TryAgain
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.error_classes import REFUSALS
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults
 from raftcluster.internal.machines.feature_gate import GatedMachine
@@ -77,6 +76,15 @@ from raftcluster.mail import trail
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.features import FEATURES
+from raftcluster.mail.quarantine.rules import (
+    AlreadyDelivered,
+    Claimed,
+    ClaimLost,
+    NoSuchRecipient,
+    QuarantineFull,
+    UnknownMessage,
+    check_envelope,
+)
 from raftcluster.mail.quarantine.settings import (
     DEFAULT_RETENTION,
     SETTINGS,
@@ -142,58 +150,6 @@ _Origin = tuple[str, str, int, str]
 """Origin of an audit entry: author, node, time, and the SMTP server's answer or the reason."""
 
 
-class UnknownMessage(Rejected):
-    """The quarantine holds no such message; it may have expired or been discarded."""
-
-    code = "quarantine-unknown"
-
-
-class NoSuchRecipient(Rejected):
-    """The message has no recipient with this number."""
-
-    code = "quarantine-recipient"
-
-
-class AlreadyDelivered(Rejected):
-    """The message was already delivered to this recipient."""
-
-    code = "quarantine-delivered"
-
-
-class Claimed(TryAgain):
-    """Another caller is delivering the message to this recipient."""
-
-    code = "quarantine-claimed"
-
-
-class ClaimLost(Rejected):
-    """Another node has claimed the delivery in the meantime."""
-
-    code = "quarantine-claim-lost"
-
-
-class Tampered(Rejected):
-    """The record or the message differs from what was captured."""
-
-    code = "quarantine-tampered"
-
-
-class QuarantineFull(Refusal):
-    """The quarantine is full, and no message can be evicted."""
-
-    code = "quarantine-full"
-
-
-class DeliveryFailed(Refusal):
-    """The message was not delivered, and may be released again."""
-
-    code = "quarantine-failed"
-
-
-KINDS: Final = {each.code: each for base in REFUSALS for each in base.__subclasses__() if each.__module__ == __name__}
-"""The error classes above, by code."""
-
-
 class Content(NamedTuple):
     """The immutable fields of a held message's record, which are set at capture and covered by its seal."""
 
@@ -238,18 +194,6 @@ class Content(NamedTuple):
         if type(self.lifetime) is not int or not 1_000 <= self.lifetime <= most:
             raise Rejected(f"a message is kept 1000 to {most} ms, not {self.lifetime!a:.40}", subject="lifetime")
         return check_envelope(self.envelope)
-
-
-def check_envelope(values: list[Value]) -> Envelope:
-    """Return the envelope with these `values`. Raises `Rejected` unless a record may contain it."""
-    envelope = Envelope.of(values)
-    if not envelope.recipients:
-        raise Rejected("a message without a recipient", subject="envelope", remedy="capture it after RCPT")
-    size = len(codec.pack(values))
-    if size > limits.QUARANTINE_ENVELOPE_BYTES:
-        most = limits.QUARANTINE_ENVELOPE_BYTES
-        raise Rejected(f"an envelope of {size} bytes, at most {most} are kept", subject="envelope")
-    return envelope
 
 
 class Release(NamedTuple):

@@ -38,7 +38,6 @@ from raftcluster.mail.quarantine.machine import (
     QuarantineAct,
     RecordCopy,
     Release,
-    UnknownMessage,
     read_acts,
     read_message,
     read_page,
@@ -46,6 +45,7 @@ from raftcluster.mail.quarantine.machine import (
 )
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
+from raftcluster.mail.quarantine.rules import UnknownMessage
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import read_file, refusals, sync_directory
 

@@ -10,7 +10,7 @@ from raftcluster.internal.machines.machine_parts import check_text
 from raftcluster.internal.utf8 import truncate
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import check_envelope
+from raftcluster.mail.quarantine.rules import check_envelope
 from raftcluster.mail.quarantine.verdict import read_verdict
 
 _CRLF: Final = b"\r\n"

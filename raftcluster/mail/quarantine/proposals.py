@@ -12,10 +12,8 @@ from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.utf8 import truncate
 from raftcluster.internal.waiting import steps
 from raftcluster.mail.quarantine import limits
-from raftcluster.mail.quarantine.machine import (
-    KINDS,
-    NAME,
-)
+from raftcluster.mail.quarantine.machine import NAME
+from raftcluster.mail.quarantine.rules import KINDS
 
 
 @steps.stepwise

@@ -15,16 +15,16 @@ from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.mail.quarantine.api import Quarantine, stores_no_messages
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.interface import QuarantineInterface
 from raftcluster.mail.quarantine.limits import QUARANTINE_HOLD_SECONDS
-from raftcluster.mail.quarantine.machine import KINDS
-from raftcluster.mail.quarantine.results import check_discarded, check_released
+from raftcluster.mail.quarantine.results import SearchPage, check_discarded, check_released
+from raftcluster.mail.quarantine.rules import KINDS, stores_no_messages
 from raftcluster.mail.quarantine.search.matching import to_terms
-from raftcluster.mail.quarantine.search.search import SearchPage
 from raftcluster.mail.quarantine.sending import send_to_hold
 
 if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.api import Quarantine
     from raftcluster.mail.quarantine.backend import QuarantineBackend
     from raftcluster.mail.quarantine.copies.census import Census
     from raftcluster.mail.quarantine.held_mail import HeldMail
@@ -123,7 +123,7 @@ def _search_forward(
 
 
 CALLS.add(SocketCall("quarantine.upload", api=_uploaded, run=_uploaded))
-CALLS.add(SocketCall("quarantine.hold", api=Quarantine.hold, run=_held))
+CALLS.add(SocketCall("quarantine.hold", api=QuarantineInterface.hold, run=_held))
 
 
 class RemoteQuarantine(ApiPart):
@@ -137,36 +137,38 @@ class RemoteQuarantine(ApiPart):
             arguments["id"] = preparation.read("quarantine.new_id")
         return preparation.with_time_left(arguments)
 
-    @declared_by(Quarantine.hold)
+    @declared_by(QuarantineInterface.hold)
     def hold(self, arguments: dict[str, Any]) -> str:
-        return send_to_hold(self._client, **{**(Quarantine.hold.__kwdefaults__ or {}), **arguments})
+        return send_to_hold(self._client, **{**(QuarantineInterface.hold.__kwdefaults__ or {}), **arguments})
 
     ahold = twin(hold)
 
-    list, alist = CALLS.call("quarantine.list", Quarantine.list, right="change")
-    search, asearch = CALLS.call("quarantine.search", Quarantine.search, right="change")
-    describe, adescribe = CALLS.call("quarantine.describe", Quarantine.describe, right="change")
-    is_malware, ais_malware = CALLS.call("quarantine.is_malware", Quarantine.is_malware, right="change")
-    show, ashow = CALLS.call("quarantine.show", Quarantine.show, right="change")
-    headers, aheaders = CALLS.call("quarantine.headers", Quarantine.headers, right="change")
-    export, aexport = CALLS.listed("quarantine.export", Quarantine.export, _exported, workers=False, to_result=b"".join)
+    list, alist = CALLS.call("quarantine.list", QuarantineInterface.list, right="change")
+    search, asearch = CALLS.call("quarantine.search", QuarantineInterface.search, right="change")
+    describe, adescribe = CALLS.call("quarantine.describe", QuarantineInterface.describe, right="change")
+    is_malware, ais_malware = CALLS.call("quarantine.is_malware", QuarantineInterface.is_malware, right="change")
+    show, ashow = CALLS.call("quarantine.show", QuarantineInterface.show, right="change")
+    headers, aheaders = CALLS.call("quarantine.headers", QuarantineInterface.headers, right="change")
+    export, aexport = CALLS.listed(
+        "quarantine.export", QuarantineInterface.export, _exported, workers=False, to_result=b"".join
+    )
     release, arelease = CALLS.call(
         "quarantine.release",
-        Quarantine.release,
+        QuarantineInterface.release,
         repeatable=False,
         right="change",
     )
     release_alone, arelease_alone = CALLS.call(
         "quarantine.release_alone",
-        Quarantine.release_alone,
+        QuarantineInterface.release_alone,
         repeatable=False,
         workers=False,
     )
-    discard, adiscard = CALLS.call("quarantine.discard", Quarantine.discard, right="change")
-    select, aselect = CALLS.call("quarantine.select", Quarantine.select, right="change")
+    discard, adiscard = CALLS.call("quarantine.discard", QuarantineInterface.discard, right="change")
+    select, aselect = CALLS.call("quarantine.select", QuarantineInterface.select, right="change")
     release_many, arelease_many = CALLS.call(
         "quarantine.release_many",
-        Quarantine.release_many,
+        QuarantineInterface.release_many,
         _released,
         check=lambda result: check_released(result, [each.outcome for each in result]),
         repeatable=False,
@@ -174,22 +176,22 @@ class RemoteQuarantine(ApiPart):
     )
     discard_many, adiscard_many = CALLS.call(
         "quarantine.discard_many",
-        Quarantine.discard_many,
+        QuarantineInterface.discard_many,
         _discarded,
         check=lambda result: check_discarded(result, result.claimed),
         right="change",
     )
-    settings, asettings = CALLS.call("quarantine.settings", Quarantine.settings, right="read")
+    settings, asettings = CALLS.call("quarantine.settings", QuarantineInterface.settings, right="read")
     settings_after, asettings_after = CALLS.call(
         "quarantine.settings_after",
-        Quarantine.settings_after,
+        QuarantineInterface.settings_after,
         is_brief=True,
         right="read",
     )
-    configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")
-    usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, right="read")
-    new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id, is_brief=True)
-    capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
+    configure, aconfigure = CALLS.call("quarantine.configure", QuarantineInterface.configure, right="change")
+    usage, ausage = CALLS.call("quarantine.usage", QuarantineInterface.usage, right="read")
+    new_id, anew_id = CALLS.call("quarantine.new_id", QuarantineInterface.new_id, is_brief=True)
+    capture, acapture = CALLS.call("quarantine.capture", QuarantineInterface.capture, _captured, prepare=_to_capture)
 
 
 class QuarantineListings(ApiPart):

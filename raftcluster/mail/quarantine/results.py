@@ -1,4 +1,4 @@
-"""Return types of the `node.quarantine` calls, and the functions that build them from the cluster's records."""
+"""The records that the calls of `node.quarantine` return."""
 
 from __future__ import annotations
 
@@ -7,13 +7,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from raftcluster.internal.incomplete import incomplete
-from raftcluster.mail.quarantine.envelope import Envelope, Recipient
-from raftcluster.mail.quarantine.machine import (
-    HeldMessage,
-    Release,
-)
-from raftcluster.mail.quarantine.reasons import shown_reason
-from raftcluster.mail.quarantine.search.matching import original_address
+from raftcluster.mail.quarantine.rules import is_ban
 
 NO_ANSWER: Final = "it is not known whether the mail server has accepted it: look into its log"
 """The end of the `detail` of a release without a quorum that got no answer. The cluster records it as `failed`."""
@@ -109,47 +103,6 @@ class Discarded(NamedTuple):
     """The ids of the messages that were kept because they are being released."""
 
 
-def summarize(message: HeldMessage, sender: str, recipient: str, address: str) -> MessageSummary | None:
-    """Return a message's summary for the list, or None if its addresses do not contain the given strings."""
-    envelope = message.envelope
-    wanted = (recipient, "" if _has(envelope.sender, address) else address)
-    first = next((each for each in envelope.recipients if all(_is_for(each, part) for part in wanted)), None)
-    if first is None or not _has(envelope.sender, sender):
-        return None
-    return summary_of(message, envelope, first)
-
-
-def summary_of(message: HeldMessage, envelope: Envelope, first: Recipient) -> MessageSummary:
-    """Return the summary of a message, given its decoded envelope and the recipient to show."""
-    content = message.content
-    return MessageSummary(
-        content.id.hex(),
-        message.captured,
-        message.expires,
-        content.node,
-        envelope.sender,
-        first.address,
-        len(envelope.recipients),
-        message.delivered,
-        content.size,
-        shown_reason(content),
-    )
-
-
-def _is_for(recipient: Recipient, part: str) -> bool:
-    return _has(recipient.address, part) or _has(original_address(recipient.orcpt), part)
-
-
-def _has(address: bytes, part: str) -> bool:
-    return part.casefold() in address.decode("utf-8", "backslashreplace").casefold()
-
-
-def recipient_state(recipient: Recipient, release: Release) -> RecipientState:
-    """Return a recipient of the envelope together with the state of the release to it."""
-    fields = {**release._asdict(), **recipient._asdict()}
-    return RecipientState(**{name: fields[name] for name in RecipientState._fields})
-
-
 def check_released(result: object, outcomes: Sequence[str]) -> None:
     """Raise `Incomplete` with the `result` of `release_many`, unless all of its `outcomes` are deliveries."""
     if others := [each for each in outcomes if each != "delivered"]:
@@ -162,3 +115,84 @@ def check_discarded(result: object, claimed: Sequence[str]) -> None:
     if claimed:
         text = f"messages that are being released were not discarded: {', '.join(claimed)}"
         raise incomplete(result, text, subject="discard", remedy="discard them when their release has ended")
+
+
+class FoundMessage(NamedTuple):
+    """A search result: the fields of `MessageSummary`, plus information from the message's header.
+
+    The strings come from the sender, so escape them before you display them. Times are cluster time in milliseconds.
+    """
+
+    id: str
+    captured: int
+    expires: int
+    node: str
+    sender: bytes
+    """The envelope sender."""
+    first: bytes
+    """The address of the first matching recipient."""
+    recipients: int
+    delivered: int
+    """The number of recipients to which the message was delivered."""
+    size: int
+    reason: str
+    """The reason that was passed to `hold` or `capture`, or else the subject if the nodes store the message."""
+    numbers: list[int]
+    """The numbers of the matching recipients. All recipients match unless the search names some."""
+    from_header: str
+    """The From header as a mail client shows it. It is empty if this host cannot read the message."""
+    subject: str
+    why: str
+    """Why the message is held: the most severe field written by a filter, or else the application's reason, if any."""
+    malware: bool | None
+    """Whether a filter flagged the message as malware, or None if unknown. `Quarantine.is_malware` is definitive."""
+
+    @property
+    def is_banned(self) -> bool:
+        """Whether `why` reports a forbidden attachment. Only `release` with `banned=False` reads the whole header."""
+        return is_ban(self.why)
+
+
+class SearchPage(NamedTuple):
+    """A page of a search, with the newest message first."""
+
+    messages: list[FoundMessage]
+    next: str
+    """The cursor for the next page. Empty once the search has covered all messages."""
+    progress: float
+    """The share of the search that is done, from 0 to 1, measured by the time span of the messages."""
+    unread: int
+    """Number of messages skipped because this host cannot read them, though their From header or subject may match."""
+
+
+class SelectedMessage(NamedTuple):
+    """A message found by `Quarantine.select`."""
+
+    id: str
+    waiting: int
+    """The number of selected recipients that do not have the message yet."""
+    others: int
+    """The number of unselected recipients that do not have the message yet, and would also lose it in a discard."""
+    malware: bool | None
+    """Whether a filter flagged the message as malware, or None if unknown."""
+
+
+class SelectionPage(NamedTuple):
+    """A page of a selection, with the newest message first."""
+
+    messages: list[SelectedMessage]
+    next: str
+    """The cursor for the next page. Empty on the last page; earlier pages may have no messages."""
+
+
+class ReleaseOutcome(NamedTuple):
+    """The outcome of `Quarantine.release_many` for one recipient."""
+
+    id: str
+    number: int
+    """The recipient's number, or 0 if the message is not held or its record could not be read."""
+    address: bytes
+    outcome: str
+    """One of `delivered`, `malware` (skipped for that reason), `failed` and `unknown`."""
+    detail: str
+    """The SMTP server's answer, the error message, or a note that the message was skipped as malware."""

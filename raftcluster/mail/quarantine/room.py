@@ -17,7 +17,8 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine.machine import NAME, RETENTION, HeldMessage, QuarantineFull, read_evictable, read_usage
+from raftcluster.mail.quarantine.machine import NAME, RETENTION, HeldMessage, read_evictable, read_usage
+from raftcluster.mail.quarantine.rules import QuarantineFull
 from raftcluster.mail.quarantine.settings import (
     cluster_remedy,
     read_settings,

@@ -16,7 +16,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.quarantine.file_sizes import GROUPS, FileSizes, group_of
-from raftcluster.mail.quarantine.machine import QuarantineFull
+from raftcluster.mail.quarantine.rules import QuarantineFull
 from raftcluster.mail.quarantine.settings import EVICT_REMEDY
 from raftcluster.storage.directory import open_file, refusals, replace_file, sync_directory
 

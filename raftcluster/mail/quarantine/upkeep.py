@@ -16,8 +16,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.incomplete import report_of
 from raftcluster.mail.quarantine.machine import ID_BYTES
 from raftcluster.mail.quarantine.remote import RemoteQuarantine
-from raftcluster.mail.quarantine.results import Discarded
-from raftcluster.mail.quarantine.search.selection import SelectedMessage
+from raftcluster.mail.quarantine.results import Discarded, SelectedMessage
 from raftcluster.mail.quarantine.settings import QuarantineSettings
 
 ID_DIGITS: Final = 2 * ID_BYTES

@@ -11,6 +11,7 @@ import re
 from typing import Final, NamedTuple
 
 from raftcluster.mail.quarantine.headers import header_end
+from raftcluster.mail.quarantine.rules import BAN_FIELD, BAN_VALUE
 
 WHY_CHARACTERS: Final = 200
 """Maximum length of the explanation of why a message is held."""
@@ -52,8 +53,6 @@ _OPTIONS: Final = rb"\([-\d.]{1,9}\) ?\[[^][]*\]"
 A match ends at the first bracket of either kind, so a sender cannot stretch it over the next symbol.
 """
 
-_BAN: Final = _Indicator(rb"X-Amavis-Alert", rb"^banned")
-"""An attachment that the site forbids. Only malware ranks higher, so no other field hides it from `is_ban`."""
 _INDICATORS: Final = (
     _Indicator(rb"X-Virus-Status", rb"^(?:infected|yes|virus)", is_malware=True),  # ClamAV's milter, and clamassassin
     _Indicator(rb"X-Amavis-Alert", rb"^infected", is_malware=True),
@@ -62,7 +61,7 @@ _INDICATORS: Final = (
     _Indicator(rb"X-Spam-Virus|X-Virus-Flag|X-Virus-Found|X-Virus-Infected", rb"^(?:yes|true)", is_malware=True),
     _Indicator(rb"X-[\w-]{0,60}MailScanner", rb"^found to be infected", is_malware=True),
     _Indicator(rb"X-Spamd-Result|X-Spam-Status|X-Rspamd-Report", rb"%b|(%b)" % (_OPTIONS, _SYMBOL), is_malware=True),
-    _BAN,
+    _Indicator(BAN_FIELD, BAN_VALUE),  # Only malware ranks higher, so no other field hides it from `is_ban`.
     _Indicator(rb"X-Spam-Status", rb"^yes"),  # SpamAssassin, amavis and rspamd
     _Indicator(rb"X-Spamd-Result", rb"^\w+: true"),
     _Indicator(rb"X-Rspamd-Action", rb"^(?:add header|rewrite subject|reject|quarantine)", lacks_score=True),
@@ -102,12 +101,6 @@ def read_verdict(message: bytes) -> FilterVerdict:
     if _INDICATORS[rank].lacks_score and (score := by_rank.get(len(_INDICATORS) - 1)):
         why += b"; " + score.partition(b";")[0]
     return FilterVerdict(why.decode("utf-8", "replace")[:WHY_CHARACTERS], _INDICATORS[rank].is_malware)
-
-
-def is_ban(why: str) -> bool:
-    """Return whether a verdict's `why` reports an attachment that the site forbids, such as a program."""
-    name, _, value = why.encode().partition(b": ")
-    return bool(re.fullmatch(_BAN.name, name, re.IGNORECASE) and re.search(_BAN.value, value, re.IGNORECASE))
 
 
 def _finding(pattern: re.Pattern[bytes], value: bytes) -> bytes:

@@ -13,7 +13,7 @@ from raftcluster.internal.utf8 import truncate
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications
-from raftcluster.notifications.machine import Severity
+from raftcluster.notifications.results import Severity
 
 ALARM_COMMAND_SECONDS: Final = 30.0
 """Timeout after which the operator's command is killed, so that it does not hold up the next alarm."""

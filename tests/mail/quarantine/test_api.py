@@ -21,14 +21,13 @@ from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine.alone import AloneReleases
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
-from raftcluster.mail.quarantine.machine import (
-    MESSAGES,
+from raftcluster.mail.quarantine.machine import MESSAGES, QuarantineMachine
+from raftcluster.mail.quarantine.rules import (
     AlreadyDelivered,
     Claimed,
     DeliveryFailed,
     NoSuchRecipient,
     QuarantineFull,
-    QuarantineMachine,
     Tampered,
     UnknownMessage,
 )

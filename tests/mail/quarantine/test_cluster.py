@@ -13,7 +13,7 @@ import pytest
 
 from raftcluster import Envelope, Node, SmtpDelivery, read_events
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
-from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, UnknownMessage
+from raftcluster.mail.quarantine.rules import AlreadyDelivered, Claimed, UnknownMessage
 from raftcluster.types import RecipientState
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.gateways import Gateway

@@ -21,7 +21,7 @@ from raftcluster.mail.quarantine.copies import copies, only_copies, records, swe
 from raftcluster.mail.quarantine.copies.copies import STREAM
 from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import Tampered
+from raftcluster.mail.quarantine.rules import Tampered
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.server.web.readiness import unready_reason
 from tests.support.clusters import Cluster

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftcluster.errors import OutcomeUnknown
 from raftcluster.mail.quarantine.delivery import PostfixDelivery, SmtpDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import DeliveryFailed
+from raftcluster.mail.quarantine.rules import DeliveryFailed
 from tests.support.smtp_server import SmtpServer
 
 MESSAGE = b"To: other@example.com\r\nCc: x@example.com\r\n\r\n.\r\n..two\r\n.three\r\nno dot.\r\n"

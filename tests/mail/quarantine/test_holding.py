@@ -18,7 +18,7 @@ from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine import store as quarantine_store
 from raftcluster.mail.quarantine.headers import read_headers
 from raftcluster.mail.quarantine.held_mail import HELO
-from raftcluster.mail.quarantine.machine import QuarantineFull
+from raftcluster.mail.quarantine.rules import QuarantineFull
 from raftcluster.mail.quarantine.store import MessageStore
 from tests.mail.quarantine.single_host import ANN, BOB, MESSAGE, Host, failing, send
 from tests.support.clusters import Cluster

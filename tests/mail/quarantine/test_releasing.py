@@ -19,8 +19,8 @@ from raftcluster.assembly.client import Client
 from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import DeliveryFailed, UnknownMessage
 from raftcluster.mail.quarantine.remote import CALLS
+from raftcluster.mail.quarantine.rules import DeliveryFailed, UnknownMessage
 from tests.mail.quarantine.single_host import MESSAGE, Host, failing
 from tests.support.commands import run
 

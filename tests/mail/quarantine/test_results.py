@@ -7,7 +7,7 @@ import pytest
 from raftcluster.mail.quarantine.alone import ReleaseNote
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import Release
-from raftcluster.mail.quarantine.results import recipient_state
+from raftcluster.mail.quarantine.summaries import recipient_state
 
 UNANSWERED_ALONE = ReleaseNote(bytes(16), 1, 1, "Kim").detail
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.quarantine.machine import Tampered
+from raftcluster.mail.quarantine.rules import Tampered
 from raftcluster.mail.quarantine.search import search
 from tests.support.held_messages import MemoryQuarantine
 

@@ -15,7 +15,7 @@ from raftcluster import Envelope, Node, OutcomeUnknown
 from raftcluster.mail.quarantine import extension, limits, store
 from raftcluster.mail.quarantine.copies import copies, only_copies, second_copy
 from raftcluster.mail.quarantine.held_mail import HeldMail
-from raftcluster.mail.quarantine.machine import QuarantineFull
+from raftcluster.mail.quarantine.rules import QuarantineFull
 from tests.support.clusters import Cluster
 from tests.support.helpers import NEVER_SECONDS, eventually
 from tests.support.quarantine_nodes import HOLDING, file_of, hold, message

@@ -13,8 +13,8 @@ from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host
 from raftcluster.mail.greylist.extension import NEW_SENDERS_PASS
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, NoSuchRecipient
 from raftcluster.mail.quarantine.remote import CALLS
+from raftcluster.mail.quarantine.rules import AlreadyDelivered, Claimed, DeliveryFailed, NoSuchRecipient
 from tests.mail.quarantine.roster_hosts import Hosts
 from tests.support.commands import run
 from tests.support.helpers import eventually

@@ -14,8 +14,9 @@ from raftcluster.errors import Incomplete, Rejected
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.audit import QuarantineTrail
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
-from raftcluster.mail.quarantine.machine import NAME, DeliveryFailed, QuarantineFull, QuarantineMachine
+from raftcluster.mail.quarantine.machine import NAME, QuarantineMachine
 from raftcluster.mail.quarantine.room import StoreRoom, cluster_alarm
+from raftcluster.mail.quarantine.rules import DeliveryFailed, QuarantineFull
 from raftcluster.mail.quarantine.store import MessageStore
 from tests.support.builders import make_quarantine
 from tests.support.local_host import LocalHost

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from operator import attrgetter
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
@@ -13,8 +13,12 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.machine.record import HEAD, NODE
-from raftcluster.mail.greylist.records.api import RecordRows, Records, shown_selection
+from raftcluster.mail.greylist.records.interface import RecordRowsInterface, RecordsInterface
 from raftcluster.mail.greylist.records.record_file import Format, exported, loaded, shown
+from raftcluster.mail.greylist.records.spellings import shown_selection
+
+if TYPE_CHECKING:
+    from raftcluster.mail.greylist.records.api import RecordRows, Records
 
 CALLS: Final = CallTable()
 _ROWS: Final = attrgetter("backend.records")
@@ -35,18 +39,25 @@ class RemoteRecordRows(ApiPart):
 
     acts = CALLS.call(
         "greylist.records.acts",
-        RecordRows.acts,
+        RecordRowsInterface.acts,
         is_brief=True,
         part=_ROWS,
         right="change",
     )[0]
-    page = CALLS.call("greylist.records.page", RecordRows.page, part=_ROWS, right="change")[0]
-    header = CALLS.call("greylist.records.header", RecordRows.header, is_brief=True, part=_ROWS, right="change")[0]
+    page = CALLS.call("greylist.records.page", RecordRowsInterface.page, part=_ROWS, right="change")[0]
+    header = CALLS.call(
+        "greylist.records.header", RecordRowsInterface.header, is_brief=True, part=_ROWS, right="change"
+    )[0]
     put = CALLS.call(
-        "greylist.records.put", RecordRows.put, is_brief=True, restrict=_with_real_author, part=_ROWS, right="change"
+        "greylist.records.put",
+        RecordRowsInterface.put,
+        is_brief=True,
+        restrict=_with_real_author,
+        part=_ROWS,
+        right="change",
     )[0]
     put_clients = CALLS.call(
-        "greylist.records.put_clients", RecordRows.put_clients, is_brief=True, part=_ROWS, right="change"
+        "greylist.records.put_clients", RecordRowsInterface.put_clients, is_brief=True, part=_ROWS, right="change"
     )[0]
 
     def show_here(self, after: str, named: dict[str, str | None]) -> dict[str, Any]:
@@ -64,11 +75,11 @@ class RemoteRecordRows(ApiPart):
 class RemoteRecords(ApiPart):
     """Proxy for `Greylist.records` in another process. Files are read and written by the calling process."""
 
-    show, ashow = CALLS.call("greylist.records.show", Records.show, right="change")
-    forget, aforget = CALLS.call("greylist.records.forget", Records.forget, right="change")
+    show, ashow = CALLS.call("greylist.records.show", RecordsInterface.show, right="change")
+    forget, aforget = CALLS.call("greylist.records.forget", RecordsInterface.forget, right="change")
     forgetting, aforgetting = CALLS.stream(
         "greylist.records.forgetting",
-        Records.forgetting,
+        RecordsInterface.forgetting,
         workers=False,
         right="change",
     )

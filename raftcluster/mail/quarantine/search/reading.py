@@ -15,17 +15,9 @@ from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, header_end, read_headers
-from raftcluster.mail.quarantine.machine import (
-    EXPIRIES,
-    ID_BYTES,
-    NAME,
-    STATES,
-    Content,
-    HeldMessage,
-    UnknownMessage,
-    read_message,
-)
+from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, Content, HeldMessage, read_message
 from raftcluster.mail.quarantine.reasons import recorded_subject
+from raftcluster.mail.quarantine.rules import UnknownMessage
 from raftcluster.mail.text import cut, cut_middle
 
 OpenMessage = Callable[[str], BinaryIO]

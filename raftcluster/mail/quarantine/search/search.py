@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from raftcluster import codec
 from raftcluster.internal.host import Consistency, Host
@@ -18,7 +18,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
 from raftcluster.mail.quarantine.reasons import given_reason, is_kept_by_node, recorded_subject
-from raftcluster.mail.quarantine.results import summary_of
+from raftcluster.mail.quarantine.results import FoundMessage, SearchPage
 from raftcluster.mail.quarantine.search.matching import Terms
 from raftcluster.mail.quarantine.search.reading import (
     END,
@@ -34,7 +34,8 @@ from raftcluster.mail.quarantine.search.reading import (
     read_states,
     read_states_after,
 )
-from raftcluster.mail.quarantine.verdict import FilterVerdict, is_ban, read_verdict
+from raftcluster.mail.quarantine.summaries import summary_of
+from raftcluster.mail.quarantine.verdict import FilterVerdict, read_verdict
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.search.index import SearchIndex
@@ -45,54 +46,6 @@ QUARANTINE_SEARCH_SECONDS: Final = 0.8
 """Time after which a search returns what it has found so far."""
 _PAGE_BYTES: Final = MIB // 2
 """Size at which a page ends, so that it fits in a frame."""
-
-
-class FoundMessage(NamedTuple):
-    """A search result: the fields of `MessageSummary`, plus information from the message's header.
-
-    The strings come from the sender, so escape them before you display them. Times are cluster time in milliseconds.
-    """
-
-    id: str
-    captured: int
-    expires: int
-    node: str
-    sender: bytes
-    """The envelope sender."""
-    first: bytes
-    """The address of the first matching recipient."""
-    recipients: int
-    delivered: int
-    """The number of recipients to which the message was delivered."""
-    size: int
-    reason: str
-    """The reason that was passed to `hold` or `capture`, or else the subject if the nodes store the message."""
-    numbers: list[int]
-    """The numbers of the matching recipients. All recipients match unless the search names some."""
-    from_header: str
-    """The From header as a mail client shows it. It is empty if this host cannot read the message."""
-    subject: str
-    why: str
-    """Why the message is held: the most severe field written by a filter, or else the application's reason, if any."""
-    malware: bool | None
-    """Whether a filter flagged the message as malware, or None if unknown. `Quarantine.is_malware` is definitive."""
-
-    @property
-    def is_banned(self) -> bool:
-        """Whether `why` reports a forbidden attachment. Only `release` with `banned=False` reads the whole header."""
-        return is_ban(self.why)
-
-
-class SearchPage(NamedTuple):
-    """A page of a search, with the newest message first."""
-
-    messages: list[FoundMessage]
-    next: str
-    """The cursor for the next page. Empty once the search has covered all messages."""
-    progress: float
-    """The share of the search that is done, from 0 to 1, measured by the time span of the messages."""
-    unread: int
-    """Number of messages skipped because this host cannot read them, though their From header or subject may match."""
 
 
 class Search:

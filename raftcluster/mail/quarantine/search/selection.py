@@ -9,47 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster.internal.arguments import invalid
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine.machine import UnknownMessage, read_message, read_releases
-from raftcluster.mail.quarantine.search.search import FoundMessage
+from raftcluster.mail.quarantine.machine import read_message, read_releases
+from raftcluster.mail.quarantine.results import FoundMessage, SelectedMessage
+from raftcluster.mail.quarantine.rules import UnknownMessage
 
 NULL_SENDER: Final = "<>"
-
-
-class SelectedMessage(NamedTuple):
-    """A message found by `Quarantine.select`."""
-
-    id: str
-    waiting: int
-    """The number of selected recipients that do not have the message yet."""
-    others: int
-    """The number of unselected recipients that do not have the message yet, and would also lose it in a discard."""
-    malware: bool | None
-    """Whether a filter flagged the message as malware, or None if unknown."""
-
-
-class SelectionPage(NamedTuple):
-    """A page of a selection, with the newest message first."""
-
-    messages: list[SelectedMessage]
-    next: str
-    """The cursor for the next page. Empty on the last page; earlier pages may have no messages."""
-
-
-class ReleaseOutcome(NamedTuple):
-    """The outcome of `Quarantine.release_many` for one recipient."""
-
-    id: str
-    number: int
-    """The recipient's number, or 0 if the message is not held or its record could not be read."""
-    address: bytes
-    outcome: str
-    """One of `delivered`, `malware` (skipped for that reason), `failed` and `unknown`."""
-    detail: str
-    """The SMTP server's answer, the error message, or a note that the message was skipped as malware."""
 
 
 class AddressPattern:
