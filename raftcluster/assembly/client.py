@@ -11,11 +11,10 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
-from raftcluster.assembly.remote_node import RemoteNode
+from raftcluster.assembly.remote_node import RemoteNode, RemotePart
 from raftcluster.calls.node_client import ANSWER_SECONDS
 from raftcluster.calls.remote_stream import RemoteIteration
 from raftcluster.calls.socket_clients import ControlClient
-from raftcluster.internal.lazy_property import lazy_property
 
 if TYPE_CHECKING:
     from raftcluster.assembly.remote_cluster import ClusterHost
@@ -39,6 +38,9 @@ class Client(RemoteNode):
     and behave as in a `Worker`. If you use those, `close` the client. For many checks a `Worker` is faster.
     """
 
+    cluster = RemotePart["ClusterHost"]("assembly.remote_cluster.ClusterHost", "See `client.cluster`.")
+    """The steps by which this host enters and leaves clusters. See `client.cluster`."""
+
     def __init__(
         self,
         path: str | os.PathLike[str],
@@ -55,14 +57,6 @@ class Client(RemoteNode):
             on_unavailable: As for `Worker`.
         """
         super().__init__(ControlClient(path, timeout, self._on_fork), on_unavailable)
-
-    @lazy_property
-    def cluster(self) -> ClusterHost:
-        """The steps by which this host enters and leaves clusters. See `client.cluster`."""
-        from raftcluster.assembly.remote_cluster import CALLS, ClusterHost
-
-        self._client.know(CALLS)
-        return ClusterHost(self._client)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Let another process create a client of the same node."""

@@ -6,27 +6,26 @@ The parts are imported on first use, because a command such as `raftcluster heal
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Literal, Self
-from uuid import UUID
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
+from raftcluster.calls.call_table import declared_by
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteIteration
 from raftcluster.calls.socket_clients import ControlClient, LastingClient
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
-from raftcluster.internal import limits
+from raftcluster.internal import lazy, limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.closing import Closing
-from raftcluster.internal.host import BatchCompletion, Completion, Consistency
-from raftcluster.internal.lazy_property import lazy_property
+from raftcluster.internal.host import Consistency
 from raftcluster.internal.plain_arguments import refuse_timedelta
 from raftcluster.internal.records import decoder
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.waiting.leaders import LeaderCallback, LeaderThread
-from raftcluster.machine import ReadTables
 from raftcluster.node import node_calls
+from raftcluster.node.interface import NodeInterface
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -45,6 +44,49 @@ if TYPE_CHECKING:
     from raftcluster.notifications.remote import RemoteNotifications
     from raftcluster.server.web.remote import RemoteWeb
     from raftcluster.verification.report import VerificationReport
+
+
+class RemotePart[T]:
+    """An attribute of `RemoteNode` whose class is imported and instantiated on first use.
+
+    It takes no lock, which a fork could leave held. Threads that race may each build a part, but all get the same one.
+    """
+
+    def __init__(
+        self, path: str, doc: str = "", arguments: Callable[[Any], tuple[Any, ...]] = lambda self: (self._client,)
+    ) -> None:
+        """Declare a part.
+
+        Args:
+            path: Its class, below `raftcluster`. The module of that class has the table of its calls as `CALLS`.
+            doc: What `help` shows.
+            arguments: Returns the arguments of the class, given the `RemoteNode`.
+        """
+        self._module, _, self._class = f"raftcluster.{path}".rpartition(".")
+        self._arguments = arguments
+        self.__doc__ = doc
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    @overload
+    def __get__(self, handle: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, handle: RemoteNode, owner: type) -> T: ...
+    def __get__(self, handle: RemoteNode | None, owner: type) -> Any:
+        if handle is None:
+            return self
+        module = lazy.load(self._module)
+        client_of(handle).know(module.CALLS)
+        return vars(handle).setdefault(self._name, getattr(module, self._class)(*self._arguments(handle)))
+
+
+def _lasting(handle: RemoteNode) -> tuple[LastingClient]:
+    return (client_of(handle).lasting,)
+
+
+def _with_chosen_id(given: dict[str, Any]) -> dict[str, Any]:
+    return {**given, "id": chosen_id(given["id"], (given["machine"], given["command"]))}
 
 
 class RemoteNode(node_calls.NodeCalls, Closing):
@@ -76,159 +118,41 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
     # ---- The parts
 
-    @lazy_property
-    def config(self) -> WorkerConfig:
-        """The cluster's configuration. See `Config`."""
-        from raftcluster.config.remote import CALLS
-        from raftcluster.config.worker import WorkerConfig
+    config = RemotePart["WorkerConfig"](
+        "config.worker.WorkerConfig", "See `Config`.", lambda self: (self._client, self._config_callbacks)
+    )
+    lease = RemotePart["RemoteLeases"](
+        "leases.remote.RemoteLeases",
+        "The leases, which this process holds and renews itself. See `Leases`.",
+        lambda self: (self._client, self._leases),
+    )
+    notifications = RemotePart["RemoteNotifications"](
+        "notifications.remote.RemoteNotifications", "See `Notifications`."
+    )
+    leaders = RemotePart["RemoteLeaders"]("node.machine_calls.RemoteLeaders", "See `node.leaders`.")
+    members = RemotePart["RemoteMembers"]("membership.remote.RemoteMembers", "See `node.members`.")
+    tokens = RemotePart["RemoteTokens"]("membership.remote.RemoteTokens", "See `node.tokens`.")
+    certs = RemotePart["RemoteCerts"]("membership.remote.RemoteCerts", "See `node.certs`.")
+    backups = RemotePart["RemoteBackups"]("lifecycle.backup.remote.RemoteBackups", "See `node.backups`.")
+    teardown = RemotePart["RemoteTeardown"]("node.remote.RemoteTeardown", "See `node.teardown`.")
+    greylist = RemotePart["WorkerGreylist"](
+        "mail.greylist.worker.WorkerGreylist", "See `Greylist`.", lambda self: (self._client, self._on_unavailable)
+    )
+    quarantine = RemotePart["RemoteQuarantine"]("mail.quarantine.remote.RemoteQuarantine", "See `Quarantine`.")
+    maillog = RemotePart["RemoteMailLog"]("mail.maillog.remote.RemoteMailLog", "See `node.maillog`.")
+    files = RemotePart["RemoteFiles"]("mail.files.remote.RemoteFiles", "See `node.files`.")
 
-        self._client.know(CALLS)
-        return WorkerConfig(self._client, self._config_callbacks)
-
-    @lazy_property
-    def _config_callbacks(self) -> WorkerCallbacks:
-        from raftcluster.config.worker import WorkerCallbacks
-
-        return WorkerCallbacks(self._client)
-
-    @lazy_property
-    def lease(self) -> RemoteLeases:
-        """The leases, which this process holds and renews itself. See `Leases`."""
-        from raftcluster.leases.remote import CALLS, RemoteLeases
-
-        self._client.know(CALLS)
-        return RemoteLeases(self._client, self._leases)
-
-    @lazy_property
-    def _leases(self) -> WorkerLeases:
-        from raftcluster.leases.remote import WorkerLeases
-
-        return WorkerLeases(self._client, self)
-
-    @lazy_property
-    def notifications(self) -> RemoteNotifications:
-        """See `Notifications`."""
-        from raftcluster.notifications.remote import CALLS, RemoteNotifications
-
-        self._client.know(CALLS)
-        return RemoteNotifications(self._client)
-
-    @lazy_property
-    def leaders(self) -> RemoteLeaders:
-        """See `node.leaders`."""
-        from raftcluster.node.machine_calls import CALLS, RemoteLeaders
-
-        self._client.know(CALLS)
-        return RemoteLeaders(self._client)
-
-    @lazy_property
-    def members(self) -> RemoteMembers:
-        """See `node.members`."""
-        from raftcluster.membership.remote import CALLS, RemoteMembers
-
-        self._client.know(CALLS)
-        return RemoteMembers(self._client)
-
-    @lazy_property
-    def tokens(self) -> RemoteTokens:
-        """See `node.tokens`."""
-        from raftcluster.membership.remote import CALLS, RemoteTokens
-
-        self._client.know(CALLS)
-        return RemoteTokens(self._client)
-
-    @lazy_property
-    def certs(self) -> RemoteCerts:
-        """See `node.certs`."""
-        from raftcluster.membership.remote import CALLS, RemoteCerts
-
-        self._client.know(CALLS)
-        return RemoteCerts(self._client)
-
-    @lazy_property
-    def backups(self) -> RemoteBackups:
-        """See `node.backups`."""
-        from raftcluster.lifecycle.backup.remote import CALLS, RemoteBackups
-
-        self._client.know(CALLS)
-        return RemoteBackups(self._client)
-
-    @lazy_property
-    def teardown(self) -> RemoteTeardown:
-        """See `node.teardown`."""
-        from raftcluster.node.remote import CALLS, RemoteTeardown
-
-        self._client.know(CALLS)
-        return RemoteTeardown(self._client)
-
-    @lazy_property
-    def greylist(self) -> WorkerGreylist:
-        """See `Greylist`."""
-        from raftcluster.mail.greylist.remote import CALLS
-        from raftcluster.mail.greylist.worker import WorkerGreylist
-
-        self._client.know(CALLS)
-        return WorkerGreylist(self._client, self._on_unavailable)
-
-    @lazy_property
-    def quarantine(self) -> RemoteQuarantine:
-        """See `Quarantine`."""
-        from raftcluster.mail.quarantine.remote import CALLS, RemoteQuarantine
-
-        self._client.know(CALLS)
-        return RemoteQuarantine(self._client)
-
-    @lazy_property
-    def maillog(self) -> RemoteMailLog:
-        """See `node.maillog`."""
-        from raftcluster.mail.maillog.remote import CALLS, RemoteMailLog
-
-        self._client.know(CALLS)
-        return RemoteMailLog(self._client)
-
-    @lazy_property
-    def files(self) -> RemoteFiles:
-        """See `node.files`."""
-        from raftcluster.mail.files.remote import CALLS, RemoteFiles
-
-        self._client.know(CALLS)
-        return RemoteFiles(self._client)
+    _config_callbacks = RemotePart["WorkerCallbacks"]("config.worker.WorkerCallbacks")
+    _leases = RemotePart["WorkerLeases"]("leases.remote.WorkerLeases", arguments=lambda self: (self._client, self))
+    _remote_objects = RemotePart["RemoteObjects"]("node.machine_calls.RemoteObjects", arguments=_lasting)
+    _proposer = RemotePart["RemoteProposer"]("node.machine_calls.RemoteProposer", arguments=_lasting)
+    _queries = RemotePart["RemoteQueries"]("node.machine_calls.RemoteQueries", arguments=_lasting)
+    _web = RemotePart["RemoteWeb"]("server.web.remote.RemoteWeb")
 
     @property
     def _objects(self) -> RemoteObjects:
         """What the handles of replicated objects use. Pyright accepts only a real property for that of `ObjectHost`."""
         return self._remote_objects
-
-    @lazy_property
-    def _remote_objects(self) -> RemoteObjects:
-        from raftcluster.node.machine_calls import CALLS, RemoteObjects
-
-        self._client.know(CALLS)
-        return RemoteObjects(self._client.lasting)
-
-    @lazy_property
-    def _proposer(self) -> RemoteProposer:
-        """The sender of commands."""
-        from raftcluster.node.machine_calls import CALLS, RemoteProposer
-
-        self._client.know(CALLS)
-        return RemoteProposer(self._client.lasting)
-
-    @lazy_property
-    def _queries(self) -> RemoteQueries:
-        """The runner of queries."""
-        from raftcluster.node.machine_calls import CALLS, RemoteQueries
-
-        self._client.know(CALLS)
-        return RemoteQueries(self._client.lasting)
-
-    @lazy_property
-    def _web(self) -> RemoteWeb:
-        """The calls for the web server's tokens."""
-        from raftcluster.server.web.remote import CALLS, RemoteWeb
-
-        self._client.know(CALLS)
-        return RemoteWeb(self._client)
 
     # ---- The node's identity
 
@@ -267,98 +191,29 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         """Return the schema of each state machine, as `Node.schemas` does."""
         return self.status()["schemas"]
 
-    def propose(
-        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
-    ) -> Value:
-        """Replicate a command to one of the application's own state machines, as `Node.propose` does.
+    @declared_by(NodeInterface.propose, as_given=True)
+    def propose(self, given: dict[str, Any]) -> Value:
+        return self._proposer.propose(**_with_chosen_id(given))
 
-        The command takes effect only once, even if it has to be retried after a lost connection.
+    @declared_by(NodeInterface.apropose, as_given=True)
+    async def apropose(self, given: dict[str, Any]) -> Value:
+        return await self._proposer.apropose(**_with_chosen_id(given))
 
-        Args:
-            machine: The name of the state machine.
-            command: The command, made of plain values.
-            id: The request id, which is a UUID or 16 bytes. By default, a new one is generated.
-            deadline: How long to wait for the result, in seconds.
+    @declared_by(NodeInterface.submit, as_given=True)
+    def submit(self, given: dict[str, Any]) -> None:
+        self._proposer.submit(**_with_chosen_id(given))
 
-        Returns:
-            The result of the machine's `apply`.
+    @declared_by(NodeInterface.submit_many, as_given=True)
+    def submit_many(self, given: dict[str, Any]) -> None:
+        self._proposer.submit_many(**given)
 
-        Raises:
-            Rejected: The machine rejected the command, or does not accept commands from workers.
-            Unavailable: The command was not applied.
-            OutcomeUnknown: The command may or may not have been applied.
-        """
-        return self._proposer.propose(machine, command, id=chosen_id(id, (machine, command)), deadline=deadline)
+    @declared_by(NodeInterface.query, as_given=True)
+    def query(self, given: dict[str, Any]) -> Any:
+        return self._queries.query(**given)
 
-    async def apropose(
-        self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
-    ) -> Value:
-        """The asyncio version of `propose`."""
-        return await self._proposer.apropose(machine, command, id=chosen_id(id, (machine, command)), deadline=deadline)
-
-    def submit(
-        self,
-        machine: str,
-        command: Value,
-        callback: Completion,
-        *,
-        id: bytes | UUID | None = None,
-        deadline: float = limits.CALL_SECONDS,
-    ) -> None:
-        """Send a command like `propose`, without waiting for the result.
-
-        `callback(value, error)` receives the result or the error. It runs on the connection's thread, so it must not
-        block.
-        """
-        self._proposer.submit(machine, command, callback, id=chosen_id(id, (machine, command)), deadline=deadline)
-
-    def submit_many(
-        self,
-        machine: str,
-        commands: Sequence[Value],
-        callback: BatchCompletion,
-        *,
-        ids: Sequence[bytes | UUID | None] | None = None,
-        deadline: float = limits.CALL_SECONDS,
-    ) -> None:
-        """Send several commands like `submit`, with a single callback, as `Node.submit_many` does."""
-        self._proposer.submit_many(machine, commands, callback, ids, deadline)
-
-    def query[T](
-        self,
-        machine: str,
-        read: Callable[[ReadTables, int], T],
-        *,
-        consistency: Consistency = "linearizable",
-        deadline: float = limits.CALL_SECONDS,
-    ) -> T:
-        """Read the tables of one of the application's own state machines, as `Node.query` does.
-
-        Args:
-            machine: The name of the state machine.
-            read: A function of the tables and the cluster time in milliseconds. It runs in this process, and is re-run
-                for each row or scan that it needs, so it must do nothing but read.
-            consistency: As for `Node.query`.
-            deadline: The timeout for all of the reads together, in seconds.
-
-        Returns:
-            The result of `read`.
-
-        Raises:
-            Rejected: There is no such machine or table, or the machine is built in and has its own methods.
-        """
-        return self._queries.query(machine, read, consistency, deadline)
-
-    async def aquery[T](
-        self,
-        machine: str,
-        read: Callable[[ReadTables, int], T],
-        *,
-        consistency: Consistency = "linearizable",
-        deadline: float = limits.CALL_SECONDS,
-    ) -> T:
-        """The asyncio version of `query`. `read` runs in the event loop."""
-        return await self._queries.aquery(machine, read, consistency, deadline)
+    @declared_by(NodeInterface.aquery, as_given=True)
+    async def aquery(self, given: dict[str, Any]) -> Any:
+        return await self._queries.aquery(**given)
 
     def on_leader(self, callback: Callable[[str | None], object]) -> LeaderCallback:
         """Call `callback` whenever the leader changes, as `Node.on_leader` does.
@@ -598,5 +453,5 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
 
 def client_of(handle: RemoteNode) -> LastingClient | ControlClient:
-    """Return the connection of a `Worker` or a `Client` that an application has passed to `MetricsCollector`."""
+    """Return the connection of a `Worker` or a `Client`, for its parts and for a `MetricsCollector`."""
     return handle._client  # noqa: SLF001

@@ -1,22 +1,23 @@
 """Call tables, in which each call is declared once for both the node that executes it and the clients that make it.
 
-The node's method declares an operation: its parameters, its docstring and the type of its result. One line in the
-feature's `remote` module offers it to other processes. That line says who may make the call, and generates the methods
-that `Worker` and `Client` share:
+A method in the feature's `interface` module declares an operation: its parameters, its docstring and the type of its
+result. The class in `api` implements it, with code that a client need not load. One line in `remote` offers it to other
+processes. That line says who may make the call, and generates the methods that `Worker` and `Client` share:
 
     CALLS = CallTable()
 
     class RemoteConfig(ApiPart):
-        get, aget = CALLS.call("config.get", Config.get, right="change")
-        log, alog = CALLS.listed("config.log", Config.log, right="change")   # a long result, sent item by item
-        watch, awatch = CALLS.stream("config.watch", Config.watch)           # an iterator
+        get, aget = CALLS.call("config.get", ConfigInterface.get, right="change")
+        log, alog = CALLS.listed("config.log", ConfigInterface.log, right="change")   # a long result, item by item
+        watch, awatch = CALLS.stream("config.watch", ConfigInterface.watch)           # an iterator
 
 A call is executed by its owner: the node for the core's calls, and otherwise the extension that has the table. The
 call's name is the attribute path of the owner's method, unless the line provides a function `run(owner, **arguments)`,
 or the `part` that has the method.
 
 Arguments and results travel as plain values. The client turns a result back into the node's records, guided by the
-method's return annotation. The names in that annotation must therefore be imported at run time.
+method's return annotation. The names in that annotation must therefore be imported at run time. The import
+may be lazy (`__lazy_modules__`) if no worker may make the call.
 """
 
 from __future__ import annotations
@@ -225,18 +226,24 @@ def result_decoder(api: Run) -> Decoder:
     return decoder(result_type(api))
 
 
-def declared_by[**P, T](api: Api[P, T]) -> Callable[[Callable[[Any, dict[str, Any]], T]], Api[P, T]]:
+def declared_by[**P, T](
+    api: Api[P, T], *, as_given: bool = False
+) -> Callable[[Callable[[Any, dict[str, Any]], Any]], Api[P, T]]:
     """Return a decorator for a client method that does more than make one call.
 
     The method gets the signature and docstring of `api`. Its body receives a dict of the arguments that were given.
+    With `as_given`, the arguments are exempt from `plain_arguments`, and the dict also has the keywords' defaults.
     """
-    by_name = _binder(api)
+    by_name = _binder(api, as_given=as_given)
 
-    def decorate(body: Callable[[Any, dict[str, Any]], T]) -> Api[P, T]:
-        def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> T:
+    def decorate(body: Callable[[Any, dict[str, Any]], Any]) -> Api[P, T]:
+        def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Any:
             return body(self, by_name(arguments, more))
 
-        return _like(api, method)
+        async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Any:
+            return await body(self, by_name(arguments, more))
+
+        return cast("Api[P, T]", _like(api, amethod if inspect.iscoroutinefunction(body) else method))
 
     return decorate
 
@@ -274,13 +281,14 @@ def _with_consistency(by_name: _Binder, default: Value) -> _Binder:
     return lambda arguments, more: {"consistency": default, **by_name(arguments, more)}
 
 
-def _binder(api: Callable[..., object]) -> _Binder:
+def _binder(api: Callable[..., object], *, as_given: bool = False) -> _Binder:
     """Return a function that maps arguments to parameter names, raising `TypeError` as a call of `api` would.
 
-    It also applies the rule of `plain_arguments`.
+    It also applies the rule of `plain_arguments`, except with `as_given`: see `declared_by`.
     """
     code = inspect.unwrap(api).__code__
     positional = code.co_varnames[1 : code.co_argcount]
+    defaults = inspect.unwrap(api).__kwdefaults__ or {}
     accepted: set[tuple[object, ...]] = set()
 
     def by_name(arguments: tuple[Any, ...], more: dict[str, Any]) -> dict[str, Value]:
@@ -291,6 +299,8 @@ def _binder(api: Callable[..., object]) -> _Binder:
             if len(accepted) < _MAX_CACHED_PATTERNS:
                 accepted.add(pattern)
         given = dict(zip(positional, arguments, strict=False), **more)
+        if as_given:
+            return defaults | given
         if are_scalars(given.values()):
             return given
         return {name: plain_argument(api, name, each) for name, each in given.items()}

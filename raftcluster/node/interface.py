@@ -38,6 +38,8 @@ class NodeInterface(ABC):
     ) -> Value:
         """Replicate a command to every node, and wait for its result.
 
+        If a worker has to retry the call after a lost connection, the command still takes effect only once.
+
         Args:
             machine: The name of the state machine.
             command: The command, as a plain value. It is copied, so the caller may change it afterwards.
@@ -53,7 +55,7 @@ class NodeInterface(ABC):
             Unavailable: The command was not applied.
             OutcomeUnknown: The command may have been applied. Retry it with the same `id`.
             Rejected: The command was not applied, and never will be in this form. A call on the tick thread is also
-                rejected.
+                rejected, and so is a call from another process for a built-in machine, which has its own methods.
         """
 
     @abstractmethod
@@ -78,7 +80,8 @@ class NodeInterface(ABC):
             machine: The name of the state machine.
             command: The command, as a plain value. It is copied.
             callback: Called once on the tick thread, with `(result, None)` or `(None, error)`. It must not block. The
-                errors are the same as for `propose`. If the node stops first, it may be called on another thread.
+                errors are the same as for `propose`. If the node stops first, it may be called on another thread. In
+                another process, it runs on the connection's thread.
             id: A request id, which is a UUID or 16 bytes. By default it comes from `once`, or is generated.
             deadline: The timeout for the outcome, in seconds.
 
@@ -127,7 +130,8 @@ class NodeInterface(ABC):
         Args:
             machine: The name of the state machine.
             read: Called on the tick thread with the tables and the cluster time in milliseconds. It must not block or
-                keep a reference to the tables.
+                keep a reference to the tables. In another process, it runs in the caller's thread or event loop, and
+                again for each row or scan that it needs, so it must do nothing but read.
             consistency: How current the tables must be. With `"local"`, they reflect what this node has applied. With
                 `"linearizable"`, they reflect everything that was acknowledged anywhere before the call. A number
                 specifies their maximum age in seconds.
@@ -138,6 +142,7 @@ class NodeInterface(ABC):
 
         Raises:
             Unavailable: The node cannot provide this consistency within the deadline.
+            Rejected: In another process, there is no such machine or table, or the machine is built in.
         """
 
     @abstractmethod

@@ -38,6 +38,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.reasons import AUTHENTICATED
+from raftcluster.mail.greylist.remote import CALLS as CALLS
 from raftcluster.mail.greylist.remote import (
     CHECK,
     CHECK_MANY,
