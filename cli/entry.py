@@ -6,10 +6,15 @@ module therefore imports as little as possible. A program that calls `raftcluste
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import signal
 import sys
 from typing import Any
+
+_OBJECTS_PER_COLLECTION = 100_000
+"""New objects after which a command collects garbage. Its imports create fewer, and hardly any of those is garbage."""
 
 may_start_over = False
 """True if the process runs only `serve`, which may therefore replace it by a new one with the same command line."""
@@ -32,6 +37,9 @@ def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> A
                 signal.signal(number, lambda *_: os._exit(0))
             signal.signal(signal.SIGHUP, lambda *_: None)  # Child processes would inherit SIG_IGN.
             signal.pthread_sigmask(signal.SIG_SETMASK, ())  # The parent may have blocked the signals that stop it.
+        else:
+            gc.set_threshold(_OBJECTS_PER_COLLECTION)
+            atexit.register(gc.freeze)  # The last collections would only free memory that the exit frees anyway.
 
     from raftcluster.cli.main import main
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# Only --watch needs these.
+__lazy_modules__ = ["shutil", "textwrap"]
+
 import shutil
 import signal
 import textwrap

@@ -5,6 +5,9 @@ The parts are imported on first use, because a command such as `raftcluster heal
 
 from __future__ import annotations
 
+# Most commands use neither. A worker gets the first with its parts, and needs the second only in annotations.
+__lazy_modules__ = ["raftcluster.internal.waiting.leaders", "raftcluster.status"]
+
 import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal, Self, overload

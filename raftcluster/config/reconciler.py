@@ -7,6 +7,9 @@ callback is retried with increasing backoff. A callback that hangs is reported l
 
 from __future__ import annotations
 
+# Only `report` uses it, which runs in the node.
+__lazy_modules__ = ["raftcluster.config.machine"]
+
 import math
 import os
 import threading

@@ -7,6 +7,9 @@ node copies that field from the previous schema.
 
 from __future__ import annotations
 
+# Only the functions that run in the node use these, so workers do not load them.
+__lazy_modules__ = ["raftcluster.config.machine", "raftcluster.config.schema"]
+
 import re
 import time
 from collections.abc import Callable

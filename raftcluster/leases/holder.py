@@ -20,9 +20,12 @@ it has seen.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import contextlib
 import math
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -285,7 +288,7 @@ class Lease:
         if acquired:
             return self
         if self._is_held_by_caller():
-            caller = "task" if isinstance(_current_caller(), asyncio.Task) else "thread"
+            caller = "thread" if isinstance(_current_caller(), threading.Thread) else "task"
             text = f"{self.name} is already held by this {caller}"
             raise LeaseHeld(text, subject=self.name, remedy="a lease is not reentrant: pass on the one that you hold")
         text = f"{self.name} is held by another holder, or was released and its at_least has not passed yet"
@@ -580,7 +583,7 @@ class Lease:
 def _current_caller() -> asyncio.Task[Any] | threading.Thread:
     """Return the current asyncio task, or the current thread if there is none."""
     try:
-        task = asyncio.current_task()
+        task = asyncio.current_task() if "asyncio" in sys.modules else None
     except RuntimeError:  # No event loop runs on this thread.
         task = None
     return task or threading.current_thread()

@@ -2,6 +2,15 @@
 
 from __future__ import annotations
 
+# A client loads the type of a result only when it decodes one.
+__lazy_modules__ = [
+    "raftcluster.membership.results",
+    "raftcluster.membership.state.audit_trail",
+    "raftcluster.membership.state.features",
+    "raftcluster.membership.state.records",
+    "raftcluster.transport.certificates",
+]
+
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final, Literal

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# Only an invitation needs it, and it imports the cryptography.
+__lazy_modules__ = ["raftcluster.transport.certificates"]
+
 from typing import Any, Final
 
 from raftcluster.calls.call import SocketCall

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# A client loads the type of a result only when it decodes one.
+__lazy_modules__ = ["raftcluster.events.audit", "raftcluster.status"]
+
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any

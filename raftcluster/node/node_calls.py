@@ -5,6 +5,9 @@ Every `Client` imports this module, even for `raftcluster health`, so it must st
 
 from __future__ import annotations
 
+# A client loads the type of a result only when it decodes one.
+__lazy_modules__ = ["raftcluster.status"]
+
 import threading
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
@@ -15,6 +18,7 @@ from raftcluster.calls.items import Items
 from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
+from raftcluster.internal.records import unchanged
 from raftcluster.node.interface import NodeInterface
 from raftcluster.status import NodeStatus
 
@@ -91,7 +95,7 @@ CALLS.add(SocketCall("bury", api=_bury, run=_bury, workers=False))
 class NodeCalls(ApiPart):
     """The methods of `Node` that take one call each."""
 
-    status, astatus = CALLS.call("status", NodeInterface.status, workers=True, right="read")
+    status, astatus = CALLS.call("status", NodeInterface.status, workers=True, right="read", decode=unchanged)
     overview, aoverview = CALLS.call("overview", NodeInterface.overview)
     wait_ready, await_ready = CALLS.call("wait_ready", NodeInterface.wait_ready, waits="seconds")
     audit, aaudit = CALLS.call("audit", NodeInterface.audit, right="change")

@@ -1,4 +1,4 @@
-"""A program loads the libraries of the greylist only if it uses the greylist, and a worker loads little."""
+"""A program loads the libraries of the greylist only if it uses the greylist, and a client loads little."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import raftcluster
 from raftcluster.testing import Cluster
 from tests.support.helpers import free_ports
 
@@ -59,9 +60,11 @@ import sys
 from raftcluster import Worker
 
 print(*sys.modules)
+
+import asyncio  # A program that awaits has imported it.
+
 sys.addaudithook(lambda event, arguments: event == "import" and print(arguments[0]))
 
-import asyncio
 from raftcluster import Envelope, Mail
 
 mail = {"client": "192.0.2.7", "sender": b"j\\xfc@shop.example", "recipient": "b@b\\xfccher.example"}
@@ -76,12 +79,57 @@ with Worker(sys.argv[1], timeout=60) as worker:
     worker.maillog.write("antispam", "Deleted", **mail)
     worker.quarantine.new_id()
 """
+BLOCKING_WORKER = """
+import sys
+from raftcluster import Envelope, Worker
+
+import msgspec
+
+class Limits(msgspec.Struct):
+    per_hour: int = 100
+
+before = set(sys.modules)
+with Worker(sys.argv[1], timeout=60) as worker:
+    config, notifications, quarantine = worker.config, worker.notifications, worker.quarantine
+    worker.status(), worker.greylist.settings(), worker.on_leader(bool).close()
+    worker.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", deadline=60)
+    worker.query("lease", lambda tables, now: tables.scan("leases", b"", None, 1), deadline=60)
+    config.register("limits", Limits, deadline=60), config.set("limits/per_hour", 5), config.load("limits")
+    config.log(), config.diff(0), config.verify(), config.schemas(), config.reports(), next(config.watch(since=0))
+    with config.apply("limits/", lambda *_: None), worker.lease("job", seconds=600):
+        worker.lease.list()
+    notifications.publish("info", "news"), notifications.list(), next(notifications.subscribe("reader", since=0))
+    envelope = Envelope("a@shop.example")
+    envelope.rcpt("b@example.org")
+    held = quarantine.hold(envelope, b"Subject: held\\n\\n")
+    assert not quarantine.search().messages[0].is_banned
+    quarantine.list(), quarantine.show(held), quarantine.select(sender="a@shop.example"), quarantine.settings()
+    quarantine.discard_many([held])
+print(*[name for name in sys.modules.keys() - before if name.startswith(("raftcluster", "asyncio"))])
+"""
+COMMAND = """
+import atexit, sys
+from raftcluster.cli.entry import run
+
+atexit.register(lambda: print(*sys.modules, file=sys.stderr))
+run()
+"""
+LAZY = sys.version_info >= (3, 15)
+"""Whether `__lazy_modules__` has an effect."""
+NOT_IN_A_COMMAND = [
+    *"cryptography lmdb pysyncobj rich raftcluster.config raftcluster.mail raftcluster.node.api".split(),
+    *"raftcluster.server raftcluster.storage".split(),
+    *("asyncio ctypes hashlib raftcluster.events".split() if LAZY else []),
+]
 NOT_IN_A_WORKER = [
     *GREYLIST,
     *RARE,
     *"cryptography lmdb pysyncobj".split(),
     *(f"raftcluster.{name}" for name in "consensus node.node objects storage transport".split()),
     *(f"raftcluster.mail.greylist.{name}" for name in "api decider exempt lists machine.machine".split()),
+    *(f"raftcluster.{name}.api" for name in "config mail.quarantine node notifications".split()),
+    *(f"raftcluster.{name}" for name in "mail.quarantine.machine notifications.machine server".split()),
+    *("asyncio raftcluster.config.machine raftcluster.events raftcluster.status".split() if LAZY else []),
 ]
 
 
@@ -95,6 +143,29 @@ def test_worker_imports_only_the_modules_it_needs_at_startup() -> None:
     at_first, *later = done.stdout.splitlines()
     assert [name for name in at_first.split() if name in NOT_IN_A_WORKER] == []
     assert [name for name in later if name not in sys.builtin_module_names] == []  # These need no file.
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_blocking_calls_of_a_worker_resolve_no_lazy_import(tmp_path: Path) -> None:
+    port, lmtp = free_ports(2)
+    raftcluster.init(tmp_path / "n", cluster="test", node="one", listen=("127.0.0.1", port))
+    options = {"policy": None, "quarantine": f"127.0.0.1:{lmtp}", "nameservers": "none", "ready_seconds": 60}
+    with raftcluster.Service(tmp_path / "n", workers=tmp_path / "w", **options):
+        command = [sys.executable, "-c", BLOCKING_WORKER, tmp_path / "w"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode, done.stdout.split()) == (0, []), done.stderr
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_commands_for_monitoring_import_only_a_client(tmp_path: Path) -> None:
+    raftcluster.init(tmp_path / "n", cluster="test", node="one", listen=("127.0.0.1", *free_ports(1)))
+    with raftcluster.Service(tmp_path / "n", policy=None, nameservers="none", ready_seconds=60):
+        for name in ("health", "status"):
+            command = [sys.executable, "-c", COMMAND, "-C", tmp_path / "n", name]
+            done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+            loaded = done.stderr.split()
+            assert "raftcluster.calls.node_client" in loaded, done.stderr
+            assert [module for module in loaded if module in NOT_IN_A_COMMAND] == []
 
 
 def test_dns_libraries_are_not_imported_if_no_name_servers_are_configured(tmp_path: Path) -> None:

@@ -9,6 +9,9 @@ comparable. They are stored, so a release that describes calls differently must 
 
 from __future__ import annotations
 
+# It loads OpenSSL, which a command that only reads does not need. Nodes and workers import it elsewhere.
+__lazy_modules__ = ["hashlib"]
+
 import dataclasses
 import inspect
 import os

@@ -8,6 +8,9 @@ node or on a worker. The id carries the fingerprint of the call that drew it, as
 
 from __future__ import annotations
 
+# It loads OpenSSL, which a command that only reads does not need. Nodes and workers import it elsewhere.
+__lazy_modules__ = ["hashlib"]
+
 import inspect
 import os
 from collections.abc import Callable, Iterator

@@ -13,6 +13,9 @@ process of its own. In an application, `as_owner` does nothing.
 
 from __future__ import annotations
 
+# Only a command that takes another user's rights needs it. See `_libc`.
+__lazy_modules__ = ["ctypes"]
+
 import ctypes
 import os
 import pwd
@@ -104,7 +107,7 @@ def as_reader(*patterns: str, locks: bool = False) -> Iterator[None]:
     directory = _command.directory
     readable_folder = None
     if directory and _owner(directory) and _has_files_of_root(directory.resolve(), (*_CORE_FILES, *patterns)):
-        if locks or ctypes.CDLL(None).prctl(_PR_CAPBSET_READ, ctypes.c_ulong(_CAP_DAC_READ_SEARCH)) != 1:
+        if locks or _libc().prctl(_PR_CAPBSET_READ, ctypes.c_ulong(_CAP_DAC_READ_SEARCH)) != 1:
             hand_over(directory)
         else:
             readable_folder = directory.resolve()
@@ -118,7 +121,7 @@ def as_caller() -> Iterator[None]:
     if not _command.is_owner or _thread.is_caller:
         yield
         return
-    libc = ctypes.CDLL(None)
+    libc = _libc()
     try:
         _thread.is_caller = True
         libc.setfsuid(0)
@@ -303,6 +306,7 @@ def _owner_or_link_check(readable_folder: Path | None = None) -> Iterator[None]:
 
 @contextmanager
 def _rights_of(owner: os.stat_result, directory: Path, readable_folder: Path | None) -> Iterator[None]:
+    _libc()  # Import it as root, because the owner may be unable to read it.
     installation = _installation_paths()
     try:
         account = pwd.getpwuid(owner.st_uid)
@@ -333,6 +337,10 @@ def _rights_of(owner: os.stat_result, directory: Path, readable_folder: Path | N
             _command.is_owner = _command.reads_as_root = False
 
 
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None)
+
+
 def _installation_paths() -> list[str]:
     """Return files and folders that a user can read if that user can also import the rest of the program."""
     loaded = [each.__dict__.get("__file__") for each in list(sys.modules.values()) if hasattr(each, "__dict__")]
@@ -343,7 +351,7 @@ def _keep_right_to_read() -> None:
     """If the command needs it, let this thread and those that it starts read any file, but write only as the owner."""
     if not _command.reads_as_root:
         return
-    libc = ctypes.CDLL(None)
+    libc = _libc()
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)()  # Effective, permitted and inheritable, for each half of the capabilities.
     if libc.capget(header, sets) == 0:

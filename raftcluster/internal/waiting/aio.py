@@ -11,6 +11,8 @@ An iterator reads from a *cursor*, which holds a position rather than a queue, s
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import inspect
 import math

@@ -6,6 +6,8 @@ number of calls therefore get through a healthy cluster, and each fails by its d
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import copy
 import math

@@ -7,6 +7,8 @@ variables, and the process waits for them at exit.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import contextlib
 import contextvars

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import contextlib
 import time

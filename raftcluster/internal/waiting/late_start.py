@@ -5,6 +5,8 @@ This suits only a stream whose starting position does not depend on the moment. 
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -23,7 +25,7 @@ class LateStartCursor[T](PagedCursor):
         self._may_retry = may_retry
         self._has_begun = False
         # If several tasks share the cursor, only one of them finds the starting position.
-        self._beginning = asyncio.Lock()
+        self._beginning: asyncio.Lock | None = None
 
     def begin(self) -> None:
         """Make one attempt to find the starting position."""
@@ -32,6 +34,7 @@ class LateStartCursor[T](PagedCursor):
 
     async def abegin(self) -> None:
         """The asyncio version of `begin`."""
+        self._beginning = self._beginning or asyncio.Lock()
         async with self._beginning:
             if not self._has_begun:
                 with self._attempt():

@@ -7,6 +7,8 @@ own, which is cheaper, and makes blocking calls on the caller's thread.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import time
 from abc import ABC, abstractmethod

@@ -6,6 +6,9 @@ load.
 
 from __future__ import annotations
 
+# A client loads the type of a result only when it decodes one.
+__lazy_modules__ = ["raftcluster.status"]
+
 from abc import ABC, abstractmethod
 
 from raftcluster.status import MailLogStatus

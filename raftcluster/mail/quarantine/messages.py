@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# Only `to_stored` uses it, which runs in the node.
+__lazy_modules__ = ["raftcluster.mail.quarantine.verdict"]
+
 from typing import Final
 
 from raftcluster.errors import Rejected

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# Only the node uses it, so workers do not load it.
+__lazy_modules__ = ["raftcluster.mail.quarantine.search.matching"]
+
 import time
 from collections.abc import Iterator
 from contextlib import nullcontext

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# Only the node uses it, so workers do not load it.
+__lazy_modules__ = ["raftcluster.mail.greylist.dns.facts"]
+
 import os
 import re
 from _socket import AF_INET, AF_INET6, inet_pton

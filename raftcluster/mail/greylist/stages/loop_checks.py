@@ -6,6 +6,8 @@ has the loop to itself is submitted at once.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import time
 from collections.abc import Callable, Sequence

@@ -6,6 +6,8 @@ list. The slices that cannot start in time are never submitted. All of the work 
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
+
 import asyncio
 import math
 import time
