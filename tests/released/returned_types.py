@@ -37,7 +37,7 @@ def classes_of_parts() -> dict[str, type]:
             f"{top}.{path}": type(reduce(getattr, path.split("."), tops[top]))
             for top, paths in PARTS.items()
             for path in paths.split()
-        }
+        } | {"client.cluster": type(tops["client"].cluster)}
 
 
 def reachable_types(roots: Mapping[str, Any]) -> dict[type, str]:
