@@ -206,14 +206,13 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
     Writes the new host's certificates to DIR. Copy DIR to that host, and run `certs import` there.
     """
     # Slow: these import cryptography.
-    from raftcluster.membership.joining.absent_members import left_out_warning
-    from raftcluster.membership.joining.join_protocol import Bundle
+    from raftcluster.membership.joining.absent_members import export_warning
     from raftcluster.membership.joining.root_hashes import exported_root_hash
 
     content = read_limited(file, limits.CARRIED_BYTES, "name the file of `certs request`")
     bundle = control().certs.export(content, observer=observer, reason=reason, author=author())
     raftcluster.write_bundle(folder, bundle)
-    if warning := left_out_warning(Bundle.read(bundle)):
+    if warning := export_warning(bundle):
         progress(warning)
     root_hash = exported_root_hash(bundle)
     command = shlex.join(["raftcluster", "certs", "import", str(folder)])

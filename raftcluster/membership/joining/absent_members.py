@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
+from raftcluster.codec import Value
 from raftcluster.internal.error_classes import try_again
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
 from raftcluster.membership.joining.join_protocol import Bundle
@@ -70,6 +71,11 @@ def left_out_warning(bundle: Bundle) -> str:
     names = _names(member for member in awaited if 0 < member.generation < bundle.generation)
     days = MAX_OUTDATED_MS // 86_400_000
     return names and f"warning: {names} did not answer, and must return within {days} days, or else rejoin with a token"
+
+
+def export_warning(exported: Value) -> str:
+    """Return the `left_out_warning` for a bundle in the form that `certs.export` returns."""
+    return left_out_warning(Bundle.read(exported))
 
 
 def _absent(view: ClusterView, quorum: Quorum, role: Role) -> list[Member]:
