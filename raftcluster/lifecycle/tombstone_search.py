@@ -12,7 +12,7 @@ from contextlib import closing
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.joining.join_protocol import public_query
 from raftcluster.transport.connect import dial_any_cluster
@@ -36,7 +36,7 @@ def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
     return found if isinstance(found, bytes) else None
 
 
-class TombstoneSearch(Background):
+class TombstoneSearch(Occasional):
     """Asks the node's peers for the cluster's tombstone, on a background thread. May be used from any thread."""
 
     def __init__(

@@ -13,8 +13,9 @@ import pytest
 
 import raftcluster
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.internal.concurrency import supervision
+from raftcluster.internal.concurrency import occasional, supervision
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.system import malloc
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.mail.quarantine.receiver import LmtpReceiver
@@ -52,7 +53,8 @@ def background_classes() -> Iterator[type[Background]]:
     """Yield every subclass of `Background` in the source."""
     for path in checkout.files():
         if path.suffix == ".py" and path.parts[0] in ("raftcluster", "storage", "transport"):
-            for name in re.findall(r"^class (\w+)\(.*\bBackground\b", (checkout.ROOT / path).read_text(), re.MULTILINE):
+            source = (checkout.ROOT / path).read_text()
+            for name in re.findall(r"^class (\w+)\(.*\b(?:Background|Occasional)\b", source, re.MULTILINE):
                 yield getattr(importlib.import_module(module_name(str(path))), name)
 
 
@@ -100,13 +102,14 @@ def test_background_threads_recover_from_exceptions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     ports = free_ports(4)
-    kinds = set(background_classes())
+    kinds = set(background_classes()) - {occasional._Waiter}
     parts: list[Background] = []
     construct = Background.__init__
 
     def construct_broken(part: Background, name: str, **options: Any) -> None:
         construct(part, name, **{**options, "is_needed": True, "first_pause": 0.0})
-        if supervision.Supervision.current() is not other._supervision:
+        # A broken starter would keep the other parts from running at all.
+        if supervision.Supervision.current() is not other._supervision and name != "starter":
             defects.setitem(vars(part), "_step", fail)
             parts.append(part)
 
@@ -122,8 +125,9 @@ def test_background_threads_recover_from_exceptions(
             node = open_with_all_parts(tmp_path, ports, running)
             assert {kind for kind in kinds if not any(isinstance(part, kind) for part in parts)} == set()
             for part in parts:
-                assert type(part)._run is Background._run
-                Background.start(part)  # Some parts start only with their first work.
+                base = Occasional if isinstance(part, Occasional) else Background
+                assert type(part)._run is base._run
+                base.start(part)  # Some parts start only with their first work.
                 name = part._supervised.name
                 eventually(lambda name=name: has_traceback(caplog, name), what=f"the traceback of {name}")
                 assert f"the thread {name} has failed with PlantedError" in alarm(node, "mx2")

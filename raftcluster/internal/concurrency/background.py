@@ -102,24 +102,28 @@ class Background(ABC):
     def _run(self) -> None:
         pause: float | None = self._first_pause
         while pause is not None and not self._closed.is_set():
-            try:
-                if pause > 0:
-                    self._pause(pause)
-                self._wake.clear()
-                pause = None if self._closed.is_set() else self._step()
-                self._supervised.note_working()
-            except BaseException as error:  # noqa: BLE001 - A program's callback may even raise `SystemExit`.
-                if isinstance(error, RaftclusterError) and self._postpone_seconds is not None:
-                    log.debug("the thread %s will retry later: %s", self._supervised.name, error)
-                    pause = self._postpone_seconds
-                elif isinstance(error, Removed):  # The node has stopped as planned, and is about to be closed.
-                    self._closed.wait(REMOVED_SECONDS)
-                    pause = 0.0
-                else:
-                    self._closed.wait(self._supervised.note_defect(error))
-                    pause = 0.0
+            pause = self._attempt_step(pause)
         self._finish()
         self._supervised.note_working()  # A part may be closed while its node keeps running.
+
+    def _attempt_step(self, pause: float) -> float | None:
+        """Run a step after `pause` seconds, and return the next pause, also if the step fails."""
+        try:
+            if pause > 0:
+                self._pause(pause)
+            self._wake.clear()
+            next_pause = None if self._closed.is_set() else self._step()
+            self._supervised.note_working()
+        except BaseException as error:  # noqa: BLE001 - A program's callback may even raise `SystemExit`.
+            if isinstance(error, RaftclusterError) and self._postpone_seconds is not None:
+                log.debug("the thread %s will retry later: %s", self._supervised.name, error)
+                return self._postpone_seconds
+            if isinstance(error, Removed):  # The node has stopped as planned, and is about to be closed.
+                self._closed.wait(REMOVED_SECONDS)
+            else:
+                self._closed.wait(self._supervised.note_defect(error))
+            return 0.0
+        return next_pause
 
 
 class BackgroundTask(Background):

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
-from typing import Final
+from typing import Any, Final
 
 from raftcluster.internal.concurrency.jobs import Jobs
 from raftcluster.internal.reporting.loggers import get_queued_logger
@@ -54,6 +54,8 @@ class Supervision:
 
     def __init__(self) -> None:
         self.jobs = Jobs()
+        self.starter: Any = None
+        """The `Starter` that the node's `Occasional` work shares. That module creates it, and depends on this one."""
         self._failed: set[SupervisedPart] = set()
         self._lock = threading.Lock()
         self._refusal = ""

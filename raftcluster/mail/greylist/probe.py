@@ -14,8 +14,9 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.extension import CheckCounts
 from raftcluster.internal import limits
-from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN
 from raftcluster.internal.concurrency.jobs import PROBE_SECONDS
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.host import Errors, submit_many
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.greylist.backend import GreylistBackend
@@ -30,7 +31,7 @@ _NO_CHANGE: Final[Value] = ["merge", []]
 """A no-op command that takes the same path through the log as a check. It is rejected on apply, changing no table."""
 
 
-class CheckProbe(Background):
+class CheckProbe(Occasional):
     """Tests whether a check would currently get a verdict from the cluster. Thread-safe."""
 
     def __init__(self, greylist: GreylistBackend) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftcluster.errors import Refusal
 from raftcluster.extension import Extension, NodeContext
-from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.files.content import PREFIX
 from raftcluster.mail.files.extension import FilesExtension
@@ -117,7 +117,7 @@ class PostfixExtension(Extension):
         return api.in_order(findings)
 
 
-class Watcher(Background):
+class Watcher(Occasional):
     """Checks Postfix on a background thread, periodically and whenever the configuration changes."""
 
     def __init__(

@@ -34,7 +34,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
-from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.file_status import exists
@@ -208,7 +208,7 @@ class PrevailingHost(NamedTuple):
     address: Address
 
 
-class RecoveryInquiry(Background):
+class RecoveryInquiry(Occasional):
     """Detects members that were recovered as a new cluster.
 
     It asks each member without a link for a `RecoveryStatement`, over an unauthenticated connection. It also checks

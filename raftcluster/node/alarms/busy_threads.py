@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 
@@ -30,7 +30,7 @@ REMEMBERED_SECONDS: Final = 60.0
 log = get_queued_logger("raftcluster.node")
 
 
-class BusyThreads(Background):
+class BusyThreads(Occasional):
     """Measures how long a node thread waits for the GIL, and logs a warning if the application is the cause."""
 
     def __init__(self) -> None:

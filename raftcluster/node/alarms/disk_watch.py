@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.internal import limits
 from raftcluster.internal.closing import open_descriptor
-from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.reporting.loggers import get_queued_logger
 
 DISK_PROBE_SECONDS: Final = 2.0
@@ -33,7 +33,7 @@ class DiskSpace(NamedTuple):
     total_bytes: int
 
 
-class DiskWatch(Background):
+class DiskWatch(Occasional):
     """Probes the disk periodically on its own thread. Any thread may read the results.
 
     A probe reads the free space, makes a call that blocks while the file system is frozen, and fsyncs a file. In one of

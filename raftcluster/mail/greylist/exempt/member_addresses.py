@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftcluster.extension import BuiltInContext
-from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 
 LOOK_UP_SECONDS: Final = 300.0
 """Interval at which the members' host names are resolved. They are also resolved when the set of names changes."""
@@ -21,7 +21,7 @@ RETRY_SECONDS: Final = 1.0
 """Polling interval while some member has not yet connected to this node. Also the pause after a failed step."""
 
 
-class MemberAddressWatcher(Background):
+class MemberAddressWatcher(Occasional):
     """Resolves the members' host names on a background thread, and passes their addresses to `on_change`."""
 
     def __init__(self, context: BuiltInContext, on_change: Callable[[frozenset[str]], None]) -> None:

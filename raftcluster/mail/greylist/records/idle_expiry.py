@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.machine import ReadTables
@@ -22,7 +22,7 @@ ENTRY_INTERVAL_MS: Final = pace.LONGEST_STEP_MS // 2
 """While expiry is behind, how long it may go without progress before this task proposes a `sweep` command."""
 
 
-class IdleExpiry(Background):
+class IdleExpiry(Occasional):
     """Background task on each node. Once expiry is overdue, it proposes commands until expiry has caught up."""
 
     def __init__(self, host: Host, gate: FeatureGate) -> None:

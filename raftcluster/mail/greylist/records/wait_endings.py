@@ -39,7 +39,8 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN
+from raftcluster.internal.concurrency.occasional import Occasional
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import reasons
@@ -71,6 +72,8 @@ STEP_PASSES: Final = 16
 """Number of mails looked up in one read. Checks are blocked during the read."""
 RETRY_INTERVAL: Final = 2.0
 """Seconds before a failed update is retried, for example while there is no quorum."""
+LINGER_SECONDS: Final = 10.0
+"""How long the thread waits for further mail, so that a busy site does not start a thread for each."""
 
 _CLOCK_MARGIN_MS: Final = 1_000
 """Tolerance for the estimated cluster time at which a mail passed.
@@ -116,7 +119,7 @@ class _Lookup(NamedTuple):
     """The mail, if its client is suspicious and only assumed to be in the SPF pool of its sender."""
 
 
-class WaitEndings(Background):
+class WaitEndings(Occasional):
     """Background task that updates the records of mail that passed without consulting them. Thread-safe."""
 
     def __init__(
@@ -127,7 +130,13 @@ class WaitEndings(Background):
         dns: DnsChecks | None,
         member_addresses: Callable[[], frozenset[str]],
     ) -> None:
-        super().__init__("wait-endings", postpone_seconds=RETRY_INTERVAL, close_seconds=1.0)
+        super().__init__(
+            "wait-endings",
+            first_pause=UNTIL_WOKEN,
+            linger_seconds=LINGER_SECONDS,
+            postpone_seconds=RETRY_INTERVAL,
+            close_seconds=1.0,
+        )
         self._host = host
         self._node = node_label(host.id)
         self._settings = settings

@@ -58,7 +58,8 @@ class Part:
 
     def await_step(self) -> None:
         """Wake the thread if it was started, and wait until it has taken a whole step."""
-        if self._background._thread is not None:
+        # Work that has a thread only on demand may still be waiting for its first one.
+        if getattr(self._background, "_due_at", None) is not None or self._background._thread is not None:
             begun = self._begun
             self._background.wake()
             with self._changed:
