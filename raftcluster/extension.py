@@ -17,6 +17,8 @@ An extension overrides the hooks of `Extension` that it needs. docs/python/exten
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.objects.handle"]
+
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence

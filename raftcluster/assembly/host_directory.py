@@ -2,6 +2,14 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.assembly",
+    "raftcluster.lifecycle",
+    "raftcluster.lifecycle.readdress",
+    "raftcluster.lifecycle.standalone",
+    "raftcluster.membership.joining.join",
+]
+
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path

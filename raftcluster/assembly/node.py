@@ -11,6 +11,8 @@ raise `Rejected`, and `close` does nothing.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.hosts.firewall.nft", "raftcluster.lifecycle.forming.roster"]
+
 import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack

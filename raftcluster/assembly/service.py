@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.assembly.cluster_steps",
+    "raftcluster.assembly.operations",
+    "raftcluster.assembly.restarts",
+    "raftcluster.lifecycle.standalone",
+]
+
 import os
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -110,7 +117,7 @@ class Service(CoreService[Node]):
             parse_listen(policy)
             self._needed_features.append("policy server")
         roster = settings.get("roster")
-        if not isinstance(standalone, Standalone | None):
+        if standalone is not None and not isinstance(standalone, Standalone):
             raise invalid("standalone", standalone, "give a raftcluster.Standalone")
         if standalone is not None and roster is not None:
             raise invalid("standalone", standalone, "leave it out, because the roster forms the cluster")
@@ -126,13 +133,17 @@ class Service(CoreService[Node]):
         self._extensions = settings.get("extensions", ())
         self._open: Callable[..., Node] = partial(Node.open, path, product=product, **settings)
         self._ready_seconds = ready_seconds
-        join_as_this_program = partial(
-            join,
-            machines=settings.get("machines", ()),
-            extensions=self._extensions,
-            features=settings.get("features") or (),
-            arbiter=bool(settings.get("arbiter")),
-        )
+
+        def join_as_this_program(*arguments: Any, **named: Any) -> object:
+            return join(
+                *arguments,
+                machines=settings.get("machines", ()),
+                extensions=self._extensions,
+                features=settings.get("features") or (),
+                arbiter=bool(settings.get("arbiter")),
+                **named,
+            )
+
         super().__init__(
             path,
             workers=workers,

@@ -14,6 +14,10 @@ from typing import Final
 
 _INTERPRETER_LINE: Final = "#!/bin/sh\n"
 _PLACEHOLDER: Final = re.compile(r"@([A-Z_]+)@")
+_TEXTS: Final = {
+    file.name: file.read_text(encoding="utf-8") for file in (files("raftcluster.hosts") / "scripts").iterdir()
+}
+"""All scripts by file name. They are read together, so that a module that is imported later gets the same release's."""
 
 
 def read_script(name: str, **values: str) -> str:
@@ -22,7 +26,6 @@ def read_script(name: str, **values: str) -> str:
     Raises:
         KeyError: No value was given for one of the script's placeholders.
     """
-    text = (files("raftcluster.hosts") / "scripts" / name).read_text(encoding="utf-8")
-    header, body = text.split("\n\n", 1)
+    header, body = _TEXTS[name].split("\n\n", 1)
     script = _PLACEHOLDER.sub(lambda match: values[match[1]], body)
     return _INTERPRETER_LINE + script if header.startswith(_INTERPRETER_LINE) else script

@@ -6,6 +6,8 @@ classes. `app_module` locates and imports MODULE.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.lifecycle.app_module"]
+
 import difflib
 import inspect
 from collections.abc import Callable, Iterable, Mapping

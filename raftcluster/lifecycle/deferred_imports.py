@@ -10,6 +10,8 @@ The search follows names from the commands to the functions of the same package.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.objects.methods"]
+
 import dis
 import importlib
 import inspect

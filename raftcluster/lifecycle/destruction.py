@@ -8,6 +8,13 @@ starts with `mark_this_host`.
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.hosts.firewall.nft",
+    "raftcluster.hosts.firewall.table",
+    "raftcluster.lifecycle.teardown_steps",
+    "raftcluster.lifecycle.teardown_watch",
+]
+
 import fcntl
 import os
 import threading

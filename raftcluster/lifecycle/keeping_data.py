@@ -12,6 +12,16 @@ interrupted, the node's next start completes it.
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.lifecycle",
+    "raftcluster.lifecycle.backup.file",
+    "raftcluster.lifecycle.backup.recorded_files",
+    "raftcluster.lifecycle.inventory",
+    "raftcluster.lifecycle.running_node",
+    "raftcluster.membership.joining",
+    "raftcluster.membership.joining.join",
+]
+
 import json
 import os
 import shutil
@@ -29,7 +39,7 @@ from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.internal.system.launcher import reuse_command, this_host_command
 from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
-from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
+from raftcluster.lifecycle.backup.offline import KEEPS_DATA, REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
 from raftcluster.lifecycle.inventory import read_inventory
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -49,9 +59,9 @@ from raftcluster.storage.local import LocalDatabase, LocalStore
 from raftcluster.storage.unmerged import write_parts
 from raftcluster.transport.handshake import NAME_THE_APP
 
-Check = Callable[[Abilities], None]
+type Check = Callable[[Abilities], None]
 """Raises an error if a cluster with these abilities cannot take the host's data."""
-Preview = Callable[[Inventory], Joined]
+type Preview = Callable[[Inventory], Joined]
 """Asks the cluster which items of the host's inventory it would replace."""
 
 
@@ -176,7 +186,7 @@ def finish(path: Path) -> None:
 
 
 def _is_decided(path: Path) -> bool:
-    return is_dir(path) and (read_object(path / REJOIN) or {}).get(exchange.KEEPS_DATA) is True
+    return is_dir(path) and (read_object(path / REJOIN) or {}).get(KEEPS_DATA) is True
 
 
 def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str, Any]:

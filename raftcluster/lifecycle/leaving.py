@@ -10,6 +10,15 @@ that the join has made. Its held messages need not be restored, because the join
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.hosts.firewall.nft",
+    "raftcluster.hosts.firewall.reconciler",
+    "raftcluster.lifecycle",
+    "raftcluster.lifecycle.backup",
+    "raftcluster.lifecycle.backup.file",
+    "raftcluster.lifecycle.running_node",
+]
+
 import shutil
 import threading
 import time

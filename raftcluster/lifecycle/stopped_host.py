@@ -7,6 +7,8 @@ directory's lock.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.lifecycle.service_file"]
+
 import os
 import platform
 import shlex

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.objects.handle"]
+
 from collections.abc import Mapping
 from typing import Any
 

@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.hosts.firewall.nft",
+    "raftcluster.hosts.firewall.reconciler",
+    "raftcluster.hosts.firewall.table",
+    "raftcluster.lifecycle.forming.roster",
+]
+
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final

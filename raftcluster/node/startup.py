@@ -5,6 +5,8 @@ In all functions, `facts` is the content of node.json. Those that change the fil
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.lifecycle.forming.roster", "raftcluster.membership.joining"]
+
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

@@ -18,6 +18,8 @@ This module is pure: it uses no clock and does no input or output.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.objects.encoding", "raftcluster.objects.methods"]
+
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from itertools import groupby, repeat
 from operator import itemgetter

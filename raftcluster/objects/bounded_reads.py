@@ -8,6 +8,8 @@ tables. Either way, the result comes from exactly one state.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.objects.expiries"]
+
 import threading
 import time
 from collections.abc import Callable

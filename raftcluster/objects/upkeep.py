@@ -2,6 +2,15 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.objects.catalog",
+    "raftcluster.objects.definition",
+    "raftcluster.objects.dropped_data",
+    "raftcluster.objects.recorded_defaults",
+    "raftcluster.objects.rows",
+    "raftcluster.objects.screening",
+]
+
 import threading
 import time
 from collections.abc import Callable, Mapping

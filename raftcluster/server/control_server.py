@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.lifecycle.forming.empty_host"]
+
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Mapping

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.lifecycle.forming.empty_host", "raftcluster.lifecycle.forming.roster"]
+
 import os
 import sys
 import time
@@ -21,6 +23,7 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import malloc
 from raftcluster.internal.system.directory_owner import check_may_run_node
 from raftcluster.internal.system.install_advice import extra_remedy
+from raftcluster.internal.system.pinned_code import pin_code
 from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
@@ -53,6 +56,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
     node: NodeT
     """The running node. Available once the `with` block has been entered."""
     _backend: NodeBackend
+    _waiting: Waiting  # Set only if the host has to wait for its cluster.
 
     def __init__(
         self,
@@ -99,7 +103,6 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._web: WebServer | None = None
         self._is_started = False
         self._has_formed = False
-        self._waiting = Waiting("asking the listed hosts")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {str(self._path)!r}, {getattr(self, 'node', 'not started')}>"
@@ -214,6 +217,8 @@ class CoreService[NodeT: CoreNode](Stoppable):
         def is_stopped() -> bool:
             return not self._stop.empty()
 
+        pin_code()  # The wait may outlast an upgrade of the package.
+        self._waiting = Waiting("asking the listed hosts")
         host = EmptyHost(self._path, self._roster, self._mark, self._product, self._join, is_stopped, report)
         with ExitStack() as answering:
             self._answer_while_waiting(answering)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 import raftcluster
 from raftcluster.testing import Cluster
 from tests.support.helpers import free_ports
+from tests.support.smtp_server import SmtpServer
 
 pytestmark = pytest.mark.slow
 
@@ -179,3 +181,109 @@ def test_greylist_dependencies_are_imported_only_when_a_policy_server_starts(tmp
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines() == ["", " ".join(GREYLIST)]
+
+
+SERVICE = """
+import sys
+import raftcluster
+
+with raftcluster.Service(sys.argv[1], nameservers="none", ready_seconds=60) as service:
+    service.node.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", deadline=60)
+    service.node.config.set("a/b", 1, deadline=60)
+    print(*sys.modules)
+"""
+NOT_IN_A_PLAIN_SERVICE = [
+    *"assembly.cluster_steps assembly.operations hosts.discovery hosts.firewall hosts.remote".split(),
+    *(f"lifecycle.{name}" for name in "backup.file backup.recovery bootstrap forming.roster teardown_steps".split()),
+    *(f"mail.{name}" for name in "desk.desk files.writer maillog.exporter policy.server report.process".split()),
+    *(f"mail.greylist.{name}" for name in "dns.service importers lists.file_syntax records.record_file".split()),
+    *(f"mail.quarantine.{name}" for name in "copies.copies held_mail search.search store".split()),
+    *"membership.joining.join objects.definition objects.queue objects.rows server.web.server".split(),
+]
+MAIL = """
+import socket, sys
+import raftcluster
+from raftcluster import Envelope
+
+path, port = sys.argv[1:3]
+options = {"policy": f"unix:{path}/p", "quarantine": True, "release": ("127.0.0.1", int(port)), "nameservers": "none"}
+with raftcluster.Service(path, ready_seconds=60, **options) as service, socket.socket(socket.AF_UNIX) as postfix:
+    node = service.node
+    before = set(sys.modules)
+    for recipient in ("b@example.org", "postmaster@example.org"):
+        node.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient=recipient, deadline=60)
+    mail = raftcluster.Mail(client="192.0.2.8", client_name=None, sender="a@shop.example", recipient="b@example.org")
+    node.greylist.check_many([mail], deadline=60)
+    postfix.connect(f"{path}/p")
+    postfix.sendall(
+        b"request=smtpd_access_policy\\nprotocol_state=RCPT\\nclient_address=192.0.2.9\\n"
+        b"sender=a@shop.example\\nrecipient=b@example.org\\n\\n"
+    )
+    assert postfix.recv(1000).startswith(b"action=")
+    envelope = Envelope("a@shop.example")
+    envelope.rcpt("b@example.org")
+    node.quarantine.release(node.quarantine.hold(envelope, b"Subject: held\\n\\n"), 1)
+    assert node.maillog.flush(60)
+    print(*[name for name in sys.modules.keys() - before if name.startswith("raftcluster")])
+"""
+UPGRADE = """
+import shutil, sys
+from pathlib import Path
+import raftcluster
+from raftcluster.internal.system.pinned_code import import_lazy_modules
+
+path, installed, change = sys.argv[1:4]
+assert raftcluster.__file__.startswith(installed)
+with raftcluster.Service(path, nameservers="none", ready_seconds=60) as service:
+    node = service.node
+    node.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", deadline=60)
+    if change == "replaced":
+        for file in Path(installed).rglob("*.py"):
+            file.write_text("raise SystemExit('the next release')")
+    elif change == "removed":
+        shutil.rmtree(installed)
+    else:
+        Path(installed).write_bytes(b"")
+    libraries = {name.partition(".")[0] for name in sys.modules}
+    assert node.status()["name"] == "one"
+    assert node.quarantine.search().messages == []
+    import_lazy_modules()
+    assert "raftcluster.mail.desk.desk" in sys.modules
+    print(*{name.partition(".")[0] for name in sys.modules} - libraries)
+"""
+
+
+def run_on_new_node(program: str, folder: Path, *arguments: object, installed: Path | None = None) -> list[str]:
+    """Run a program with a new data directory as its first argument, and return the words that it prints."""
+    raftcluster.init(folder / "n", cluster="test", node="one", listen=("127.0.0.1", *free_ports(1)))
+    prefix = "" if installed is None else f"import sys; sys.path.insert(0, {str(installed)!r})"
+    command = [sys.executable, "-c", prefix + program, folder / "n", *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.split()
+
+
+def test_service_without_options_loads_no_additions(tmp_path: Path) -> None:
+    loaded = run_on_new_node(SERVICE, tmp_path)
+    forbidden = [*RARE, *(f"raftcluster.{name}" for name in NOT_IN_A_PLAIN_SERVICE if LAZY)]
+    assert "raftcluster.mail.greylist.api" in loaded
+    assert [name for name in loaded if name in forbidden] == []
+
+
+def test_mail_imports_nothing_after_the_start(tmp_path: Path) -> None:
+    with SmtpServer() as server:
+        assert run_on_new_node(MAIL, tmp_path, server.port) == []
+        assert len(server.taken) == 1
+
+
+@pytest.mark.parametrize(
+    "change",
+    ["replaced", "removed", pytest.param("archive", marks=pytest.mark.nightly)],
+)
+def test_running_node_needs_none_of_its_files(tmp_path: Path, change: str) -> None:
+    """An upgrade replaces them, and a chroot or dropped privileges hide them, as well as those of all libraries."""
+    installed = tmp_path / "site"
+    shutil.copytree(raftcluster.__path__[0], installed / "raftcluster")
+    if change == "archive":
+        installed = Path(shutil.make_archive(str(installed), "zip", installed))
+    assert run_on_new_node(UPGRADE, tmp_path, installed, change, installed=installed) == []

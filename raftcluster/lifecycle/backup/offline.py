@@ -8,6 +8,8 @@ index and in a new term, with this node as the only voter. The log is then reset
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.objects.queue"]
+
 import shlex
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator

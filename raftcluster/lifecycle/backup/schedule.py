@@ -8,6 +8,8 @@ some mail is missing.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.lifecycle.backup.file"]
+
 import os
 import shlex
 import tempfile

@@ -29,7 +29,7 @@ from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, LogUnreadable, Row
 from raftcluster.mail.desk.mail_search import MailSearch, SearchCursor, UnfinishedSearches
-from raftcluster.mail.desk.recent import RecentMail
+from raftcluster.mail.desk.recent import DESK_REQUESTS, RecentMail
 from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.quarantine.copies.copies import MessageLost
@@ -43,11 +43,6 @@ from raftcluster.mail.quarantine.search.matching import Terms, original_address,
 from raftcluster.mail.text import cut, printable, readable
 from raftcluster.status import NodeStatus, has_leader
 
-DESK_REQUESTS: Final = 8
-"""Maximum number of concurrent help desk requests. Each runs on its own thread.
-
-The same limit applies separately to the mail log searches that a node runs for other members.
-"""
 DESK_RELEASE_SECONDS: Final = 20.0
 """How long a request waits for the outcome of a release. The release goes on, and a later search shows its state."""
 DESK_RELEASES: Final = 16

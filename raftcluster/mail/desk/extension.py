@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.desk.desk", "raftcluster.mail.page_parts"]
+
 from collections.abc import Mapping
 from functools import partial
 
 from raftcluster.extension import Extension, NodeContext, PagePart, Route, StreamService
-from raftcluster.mail.desk.desk import DESK_REQUESTS, Desk
+from raftcluster.mail.desk.desk import Desk
 from raftcluster.mail.desk.log_search import LogSearch
-from raftcluster.mail.desk.recent import STREAM, RecentMail
+from raftcluster.mail.desk.recent import DESK_REQUESTS, STREAM, RecentMail
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.page_parts import read_page_part

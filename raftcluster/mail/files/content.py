@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.internal.text_files"]
+
 import re
 import zlib
 from collections.abc import Mapping

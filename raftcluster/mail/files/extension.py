@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.files.writer"]
+
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -7,6 +7,8 @@ only in this node's files, not in the Raft log, snapshots or backups. `read` ret
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.maillog.exporter"]
+
 import os
 import threading
 import time

@@ -5,9 +5,12 @@ A check that cannot run raises the alarm `postfix-unchecked`.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.postconf", "raftcluster.mail.postfix.use"]
+
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -65,7 +68,13 @@ class PostfixExtension(Extension):
         self._node = context.node
 
     def start(self) -> None:
+        self._import_rules()
         self._watcher.start()
+
+    @contextmanager
+    def serving(self, wait_for_quorum: Callable[[], None]) -> Iterator[None]:
+        self._import_rules()
+        yield
 
     def close(self) -> None:
         self._watcher.close()
@@ -76,6 +85,11 @@ class PostfixExtension(Extension):
             "postfix-unchecked": self._watcher.failure if self._is_used() else "",
         }
         return {code: text for code, text in texts.items() if text}
+
+    def _import_rules(self) -> None:
+        """Import the checks now if Postfix sends mail to this node, so that their first run delays none."""
+        if self._is_used():
+            from raftcluster.mail.postfix import api, unserved  # noqa: F401
 
     def _is_used(self) -> bool:
         """Return True if the node offers Postfix a policy server or a quarantine."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import smtplib
 import socket
 from contextlib import closing, suppress
 from pathlib import Path
@@ -48,6 +47,8 @@ def greet(endpoint: Endpoint, *, tries_recipient: bool) -> tuple[int, str]:
     With `tries_recipient`, return the server's reply to a RCPT for another site instead. If the server refuses the
     client before the RCPT, return that refusal.
     """
+    import smtplib  # Only `postfix check` greets a server. A node imports this module too.
+
     with closing(smtplib.SMTP(local_hostname=HELO, timeout=GREETING_TIMEOUT)) as smtp:
         code, text = smtp.connect(*endpoint)
         for command in (f"EHLO {HELO}", "MAIL FROM:<>", f"RCPT TO:<postmaster@{HELO}>"):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.quarantine.search.search"]
+
 import time
 from typing import TYPE_CHECKING, Protocol
 

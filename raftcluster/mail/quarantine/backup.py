@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.store"]
+
 import io
 import os
 import sys

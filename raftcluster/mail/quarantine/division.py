@@ -14,6 +14,8 @@ that was down keeps all that it has.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies"]
+
 import hashlib
 import time
 from collections import defaultdict

@@ -33,6 +33,7 @@ from raftcluster.mail.quarantine.copies.second_copy import NewMessage, SecondCop
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.file_sizes import FINGERPRINT_DIGITS
+from raftcluster.mail.quarantine.folders import INDEX_FOLDER
 from raftcluster.mail.quarantine.handing_back import HandingBack
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, read_headers
 from raftcluster.mail.quarantine.machine import NAME, QUARANTINE_MAX_SECONDS, read_message
@@ -41,7 +42,6 @@ from raftcluster.mail.quarantine.receiver import LmtpReceiver
 from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.rules import UnknownMessage
 from raftcluster.mail.quarantine.search.index import SearchIndex
-from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings
 from raftcluster.mail.quarantine.store import IdLocks, MessageStore
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged

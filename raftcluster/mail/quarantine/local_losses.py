@@ -5,8 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftcluster.internal.system.directory_owner import as_reader
-from raftcluster.mail.quarantine.copies.former_mail import FORMER_FOLDER
-from raftcluster.mail.quarantine.extension import FOLDER
+from raftcluster.mail.quarantine.folders import FOLDER, FORMER_FOLDER
 from raftcluster.mail.quarantine.store import count_messages
 
 

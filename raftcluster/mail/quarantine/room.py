@@ -7,6 +7,8 @@ hosts, so a host evicts nothing while it knows that another host has a higher li
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.quarantine.store"]
+
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping

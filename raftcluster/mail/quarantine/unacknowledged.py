@@ -15,13 +15,11 @@ import math
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
 
 from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.mail.quarantine.folders import UNACKNOWLEDGED_FOLDER
 from raftcluster.mail.quarantine.store import IdLocks, MessageStore
 from raftcluster.storage.directory import read_file, refusals, sync_directory
-
-UNACKNOWLEDGED_FOLDER: Final = "quarantine-unacknowledged"
 
 log = get_queued_logger("raftcluster.quarantine")
 

@@ -2,6 +2,12 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.internal.concurrency.reading",
+    "raftcluster.mail.page_parts",
+    "raftcluster.mail.report.process",
+]
+
 import time
 from collections.abc import Mapping
 from functools import partial

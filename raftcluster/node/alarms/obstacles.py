@@ -5,6 +5,8 @@ These problems are harmless: once they are fixed, the members reconnect and noth
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.hosts.firewall.foreign_rules"]
+
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -12,8 +12,8 @@ import pytest
 import raftcluster
 from raftcluster import Service
 from raftcluster.cli import output
+from raftcluster.mail.quarantine.folders import INDEX_FOLDER
 from raftcluster.mail.quarantine.search import reading, search
-from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from tests.mail.quarantine.single_host import Host, send
 from tests.support.clusters import Cluster
 from tests.support.commands import run

@@ -18,8 +18,9 @@ from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.mail.quarantine import held_mail
 from raftcluster.mail.quarantine.copies import former_mail
 from raftcluster.mail.quarantine.copies.sweeper import Sweeper
+from raftcluster.mail.quarantine.folders import UNACKNOWLEDGED_FOLDER
 from raftcluster.mail.quarantine.store import MessageStore
-from raftcluster.mail.quarantine.unacknowledged import UNACKNOWLEDGED_FOLDER, Unacknowledged
+from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually

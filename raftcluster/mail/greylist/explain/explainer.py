@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.greylist.explain.dry_run"]
+
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -5,6 +5,8 @@ The import runs in the caller's process, so that a node does not read or parse f
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.internal.text_files", "raftcluster.mail.greylist.lists.file_syntax"]
+
 import os
 import secrets
 import shlex

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.greylist.records.record_file"]
+
 import os
 from collections.abc import Callable, Iterator
 from operator import attrgetter

@@ -11,6 +11,8 @@ store:
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.greylist.records.record_file"]
+
 from collections.abc import Callable
 from typing import Final, Literal
 

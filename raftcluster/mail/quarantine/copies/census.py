@@ -5,6 +5,8 @@ Any member can run it, even one without a quarantine. It works page by page to k
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.store"]
+
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -40,7 +42,7 @@ READING_SECONDS: Final = 15.0
 Once it is spent, hosts only report whether each remaining file exists.
 """
 
-_States = Mapping[str, Sequence[FileState] | None]
+type _States = Mapping[str, Sequence[FileState] | None]
 """The state of each message's file, by host name. None for a host that did not answer."""
 
 

@@ -40,6 +40,7 @@ from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.copies.records import read_unrecorded
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.folders import FORMER_FOLDER
 from raftcluster.mail.quarantine.ids import id_at, time_of
 from raftcluster.mail.quarantine.machine import ID_BYTES, MESSAGES, NAME, STATES
 from raftcluster.mail.quarantine.store import MessageStore
@@ -49,7 +50,6 @@ from raftcluster.storage.directory import replace_file, sync_directory
 from raftcluster.storage.former_records import read_records
 from raftcluster.storage.unmerged import is_merging
 
-FORMER_FOLDER: Final = "quarantine-former"
 LOOK_SECONDS: Final = 2.0
 """Interval at which a node checks whether `FORMER_FOLDER` was emptied, and retries a failed comparison."""
 COMPARE_SECONDS: Final = 1_200.0

@@ -40,8 +40,6 @@ from raftcluster.mail.quarantine.verdict import FilterVerdict, read_verdict
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.search.index import SearchIndex
 
-INDEX_FOLDER: Final = "quarantine-index"
-"""The folder of the index in the data directory."""
 QUARANTINE_SEARCH_SECONDS: Final = 0.8
 """Time after which a search returns what it has found so far."""
 _PAGE_BYTES: Final = MIB // 2
