@@ -134,9 +134,9 @@ def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, ye
     if ids:
         _confirm(f"release {_messages(len(ids))} to {recipient or 'all recipients that are still waiting'}", yes)
     outcomes = []
-    for ident in ids:
+    for message_id in ids:
         try:
-            released = quarantine.release_many([ident], recipient=recipient, malware=malware, author=author())
+            released = quarantine.release_many([message_id], recipient=recipient, malware=malware, author=author())
         except Incomplete as error:
             released = error.result
         for each in released:

@@ -171,14 +171,20 @@ class Calls:
     """The callers that wait for the result of one operation. Runs on the tick thread."""
 
     def __init__(
-        self, ident: bytes, submission: Submission, submit_index: int, applier: Applier, *, is_unresolved: bool = False
+        self,
+        request_id: bytes,
+        submission: Submission,
+        submit_index: int,
+        applier: Applier,
+        *,
+        is_unresolved: bool = False,
     ) -> None:
-        """Track the operation with this `ident` and `submit_index`.
+        """Track the operation with this `request_id` and `submit_index`.
 
         `applier` supplies what the results lack: exception messages, and the first use of each id.
         """
         self._applier = applier
-        self.ident = ident
+        self.request_id = request_id
         self.submit_index = submit_index
         self.submission: Submission | None = submission
         """The commands and their callback. Set to None once answered, so the timer wheel does not keep them alive."""
@@ -207,11 +213,13 @@ class Calls:
 
     def _own_results(self, submission: Submission, results: list[Result]) -> list[Result]:
         """Return `results`, with a rejection for each command whose id was first used for another call."""
-        if type(self.ident) is not ChosenId:
+        if type(self.request_id) is not ChosenId:
             return results
         return [
-            self._applier.own_result(ident, submission.machine, command, result) if type(ident) is ChosenId else result
-            for ident, command, result in zip(submission.ids, submission.commands, results, strict=True)
+            self._applier.own_result(request_id, submission.machine, command, result)
+            if type(request_id) is ChosenId
+            else result
+            for request_id, command, result in zip(submission.ids, submission.commands, results, strict=True)
         ]
 
     def _complete(self, submission: Submission, results: list[Result]) -> None:
@@ -220,6 +228,6 @@ class Calls:
             return
         errors: Errors = {}
         for at, result in enumerate(results):
-            if result[KIND] and (error := error_of(result, self._applier.failure_text(self.ident, at))):
+            if result[KIND] and (error := error_of(result, self._applier.failure_text(self.request_id, at))):
                 errors[at] = error
         submission.complete([None if result[KIND] else result[VALUE] for result in results], errors)

@@ -85,24 +85,24 @@ class ChosenResults:
         self._total = 0 if total is None else unpack(total)
         self._oldest = next(iter(self._stamp_keys(_STAMP, 1)), None)
 
-    def get(self, ident: bytes) -> ChosenResult | None:
+    def get(self, request_id: bytes) -> ChosenResult | None:
         """Return what is kept under this id, or None."""
-        row = None if self._oldest is None else self._tables.get(Ring.TABLE, _RESULT + ident)
+        row = None if self._oldest is None else self._tables.get(Ring.TABLE, _RESULT + request_id)
         return None if row is None else ChosenResult(*unpack(row, limit_bytes=limits.VALUE_BYTES))
 
-    def add(self, ident: bytes, result: ChosenResult, stamp: int) -> None:
+    def add(self, request_id: bytes, result: ChosenResult, stamp: int) -> None:
         """Keep `result` under an id that has none yet."""
         row = result.to_row()
-        stamp_key = _stamp_key(stamp, ident)
-        self._tables.put(Ring.TABLE, _RESULT + ident, row)
+        stamp_key = _stamp_key(stamp, request_id)
+        self._tables.put(Ring.TABLE, _RESULT + request_id, row)
         self._tables.put(Ring.TABLE, stamp_key, b"")
         self._oldest = min(self._oldest or stamp_key, stamp_key)
         self._set_total(self._total + _KEY_BYTES + len(row))
 
-    def remove(self, ident: bytes, result: ChosenResult) -> None:
+    def remove(self, request_id: bytes, result: ChosenResult) -> None:
         """Delete the provisional `result` that is kept under this id."""
         _, stamp = result.provisional
-        stamp_key = _stamp_key(stamp, ident)
+        stamp_key = _stamp_key(stamp, request_id)
         self._set_total(self._total - self._delete(stamp_key))
         if stamp_key == self._oldest:
             self._oldest = next(iter(self._stamp_keys(stamp_key, 1)), None)
@@ -133,8 +133,8 @@ class ChosenResults:
         self._tables.put(Ring.TABLE, TOTAL, pack(total))
 
 
-def _stamp_key(stamp: int, ident: bytes) -> bytes:
-    return _STAMP + stamp.to_bytes(STAMP_BYTES, "big") + ident
+def _stamp_key(stamp: int, request_id: bytes) -> bytes:
+    return _STAMP + stamp.to_bytes(STAMP_BYTES, "big") + request_id
 
 
 def _is_due(stamp_key: bytes, now: int) -> bool:

@@ -44,7 +44,7 @@ def _without_texts(key: bytes, value: bytes) -> bytes:
         row = unpack(value, limit_bytes=limits.VALUE_BYTES)
         if type(row) is list:
             if key < Ring.END:
-                return pack([[ident, count, _outcomes(packed)] for ident, count, packed in row])
+                return pack([[request_id, count, _outcomes(packed)] for request_id, count, packed in row])
             machine, method, schema, packed, *provisional = row
             return pack([machine, method, schema, _outcomes(packed), *provisional])
     return value

@@ -21,15 +21,15 @@ NAME_CHARACTERS: Final = 80
 """Length to which names are truncated, because a malformed command may contain a name of any size."""
 
 
-def refuse_reuse(first: ChosenResult, ident: bytes, machine: str, method: str) -> Rejected | None:
-    """Return the error for a call under `ident` that is not the one whose result is `first`, or else None.
+def refuse_reuse(first: ChosenResult, request_id: bytes, machine: str, method: str) -> Rejected | None:
+    """Return the error for a call under `request_id` that is not the one whose result is `first`, or else None.
 
     `method` is empty if the machine has no methods. Its commands may then start with an argument.
     """
     machine = machine[:NAME_CHARACTERS]
     if machine != first.machine or (method and first.method and method != first.method):
         other = _name(first.machine, first.method if method else "")
-    elif are_different(first.fingerprint, fingerprint_of(ident)):
+    elif are_different(first.fingerprint, fingerprint_of(request_id)):
         other = "a call with other arguments"
     else:
         return None

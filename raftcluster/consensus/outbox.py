@@ -73,13 +73,13 @@ class Outbox:
         """Return True if an operation or a command with one of these ids is pending."""
         return not self._pending.keys().isdisjoint(ids) or not self._operation_of.keys().isdisjoint(ids)
 
-    def join(self, ident: bytes, on_answer: Answer) -> bool:
-        """Add `on_answer` as a waiter for the pending operation or command `ident`. Returns False if there is none."""
-        operation_id = self._operation_of.get(ident, ident)
+    def join(self, request_id: bytes, on_answer: Answer) -> bool:
+        """Add `on_answer` as a waiter for the pending operation or command `request_id`, or return False."""
+        operation_id = self._operation_of.get(request_id, request_id)
         pending = self._pending.get(operation_id)
         if pending is None:
             return False
-        pending.answers.append((ident, on_answer))
+        pending.answers.append((request_id, on_answer))
         return True
 
     def add(
@@ -91,56 +91,56 @@ class Outbox:
         `Rejected` for an operation that cannot be sent.
         """
         packed = operations.encode_operation(operation, may_use_columns=may_use_columns)
-        ident = operation.id
-        ids = operations.split_ids(ident) if len(ident) > ID_BYTES else ()
+        request_id = operation.id
+        ids = operations.split_ids(request_id) if len(request_id) > ID_BYTES else ()
         pending = Pending(packed, len(operation.commands), ids)
-        pending.answers.append((ident, on_answer))
-        self._pending[ident] = pending
-        self._operation_of.update(zip(ids, repeat(ident)))
+        pending.answers.append((request_id, on_answer))
+        self._pending[request_id] = pending
+        self._operation_of.update(zip(ids, repeat(request_id)))
         self.bytes += len(packed)
         self.commands += len(operation.commands)
-        (self._held if is_held else self._unsent)[ident] = None
+        (self._held if is_held else self._unsent)[request_id] = None
 
     def release(self) -> None:
         """Queue the held operations for sending."""
         self._unsent.update(self._held)
         self._held.clear()
 
-    def give_up(self, ident: bytes, on_answer: Answer) -> bool:
-        """Remove `on_answer` as a waiter for `ident`, and drop the operation if it has no other waiter.
+    def give_up(self, request_id: bytes, on_answer: Answer) -> bool:
+        """Remove `on_answer` as a waiter for `request_id`, and drop the operation if it has no other waiter.
 
         Returns True if the operation was never sent and never will be, so that it is certain not to be applied.
         """
-        operation_id = self._operation_of.get(ident, ident)
+        operation_id = self._operation_of.get(request_id, request_id)
         pending = self._pending.get(operation_id)
         if pending is None:
             return False
-        pending.answers = [each for each in pending.answers if each != (ident, on_answer)]
+        pending.answers = [each for each in pending.answers if each != (request_id, on_answer)]
         if pending.answers:
             return False
         self._forget(operation_id)
         return pending.sent_at is None
 
-    def answer(self, ident: bytes, results: list[Result]) -> None:
-        """Pass `results` to all waiters for operation `ident` or one of its commands, and remove the operation."""
-        if ident not in self._pending:
+    def answer(self, request_id: bytes, results: list[Result]) -> None:
+        """Pass `results` to all waiters for operation `request_id` or one of its commands, and remove the operation."""
+        if request_id not in self._pending:
             return
-        pending = self._forget(ident)
+        pending = self._forget(request_id)
         for awaited, on_answer in pending.answers:
-            if awaited == ident:
+            if awaited == request_id:
                 on_answer(results, None)
             else:
                 position = pending.ids.index(awaited)
                 on_answer([results[position]], None)
 
-    def _forget(self, ident: bytes) -> Pending:
-        pending = self._pending.pop(ident)
+    def _forget(self, request_id: bytes) -> Pending:
+        pending = self._pending.pop(request_id)
         for command_id in pending.ids:
             del self._operation_of[command_id]
         self.bytes -= len(pending.packed)
         self.commands -= pending.commands
-        self._unsent.pop(ident, None)
-        self._held.pop(ident, None)
+        self._unsent.pop(request_id, None)
+        self._held.pop(request_id, None)
         return pending
 
     def take(self, room: int, room_bytes: int) -> dict[bytes, Pending]:
@@ -151,17 +151,17 @@ class Outbox:
         taken: dict[bytes, Pending] = {}
         size = 0
         while self._unsent and len(taken) < room and size < room_bytes:
-            ident, _ = self._unsent.popitem(last=False)
-            pending = self._pending[ident]
-            taken[ident] = pending
+            request_id, _ = self._unsent.popitem(last=False)
+            pending = self._pending[request_id]
+            taken[request_id] = pending
             size += len(pending.packed)
         return taken
 
     def put_back(self, taken: dict[bytes, Pending]) -> None:
         """Put operations that were taken, but could not be sent, back at the front of the queue."""
-        for ident in reversed(taken):
-            self._unsent[ident] = None
-            self._unsent.move_to_end(ident, last=False)
+        for request_id in reversed(taken):
+            self._unsent[request_id] = None
+            self._unsent.move_to_end(request_id, last=False)
 
     def send_again(self, before: float | None = None) -> None:
         """Requeue pending operations, because their messages may have been lost.
@@ -171,6 +171,6 @@ class Outbox:
         if before is None:
             self._unsent = OrderedDict.fromkeys(each for each in self._pending if each not in self._held)
             return
-        for ident, pending in self._pending.items():
+        for request_id, pending in self._pending.items():
             if pending.sent_at is not None and pending.sent_at < before:
-                self._unsent[ident] = None
+                self._unsent[request_id] = None

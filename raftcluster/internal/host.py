@@ -235,15 +235,15 @@ class ChosenId(bytes):
     fingerprint: bytes
     """The fingerprint of the call that has this id. The joined ids of an operation have the joined fingerprints."""
 
-    def __new__(cls, ident: bytes | bytearray | memoryview, fingerprint: bytes = NO_FINGERPRINT) -> Self:
-        self = super().__new__(cls, ident)
+    def __new__(cls, request_id: bytes | bytearray | memoryview, fingerprint: bytes = NO_FINGERPRINT) -> Self:
+        self = super().__new__(cls, request_id)
         self.fingerprint = fingerprint
         return self
 
 
-def fingerprint_of(ident: bytes) -> bytes:
+def fingerprint_of(request_id: bytes) -> bytes:
     """Return the fingerprint that a request id carries, or `NO_FINGERPRINT`."""
-    return ident.fingerprint if type(ident) is ChosenId else NO_FINGERPRINT
+    return request_id.fingerprint if type(request_id) is ChosenId else NO_FINGERPRINT
 
 
 def derived_id(source: bytes, digest: bytes) -> bytes:

@@ -189,8 +189,8 @@ class CoreNodeApi(NodeInterface, Closing):
             callback(plain_copy(value), error)
 
         accepted = self._accepted(machine, command)
-        ident = request_id(chosen_id(id, (machine, accepted)))
-        self._runtime.submit(machine, accepted, on_result, id=ident, deadline=deadline)
+        command_id = request_id(chosen_id(id, (machine, accepted)))
+        self._runtime.submit(machine, accepted, on_result, id=command_id, deadline=deadline)
 
     def submit_many(
         self,

@@ -292,9 +292,9 @@ class RemoteObjects(ApiPart):
         """Return the proposer for one method of a replicated object. `caller` is the method's packed `MethodTypes`."""
         return RemoteProposer(self._client, caller)
 
-    def has_result(self, ident: bytes) -> bool:
+    def has_result(self, request_id: bytes) -> bool:
         """Return True if the node has a result under this chosen id."""
-        return bool(self._client.call("has_result", ident=bytes(ident)))
+        return bool(self._client.call("has_result", ident=bytes(request_id)))
 
     def lines(self, machine: str) -> Lines:
         """Return the wait queues (`Lines`) in which handles wait for the object to change."""

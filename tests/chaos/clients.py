@@ -147,12 +147,12 @@ class Adder(Client):
         name = f"{self.session}-{self._count}"
         if self.random.random() < 0.5:
             name = f"all-{int(time.monotonic() * SHARED_PER_SECOND)}"
-        ident = blake2b(name.encode(), digest_size=16).digest()
+        request_id = blake2b(name.encode(), digest_size=16).digest()
         deadline = self.random.choice((0.3, 1.0, 2.0))
         for _ in range(self.random.randint(1, 4)):
             outcome, _place = self.attempt(
                 "add",
-                lambda: self.node.propose(ledger.NAME, ["add", name], id=ident, deadline=deadline),
+                lambda: self.node.propose(ledger.NAME, ["add", name], id=request_id, deadline=deadline),
                 _same,
                 name=name,
             )
@@ -358,13 +358,13 @@ class Releaser(Client):
     def step(self) -> None:
         quarantine = self.node.quarantine
         newest = int(time.monotonic() / HELD_SECONDS)
-        ident = held_id(newest)
+        message_id = held_id(newest)
         if self._number != newest:
             envelope = Envelope("a@sender.example")
             envelope.rcpt("box@recipient.example")
             about: dict[str, Any] = {"digest": sha256(HELD).digest(), "size": len(HELD), "reference": str(newest)}
-            asked = lambda: quarantine.capture(envelope, **about, id=ident)  # noqa: E731
-            self.attempt("capture", asked, _same, message=ident)
+            asked = lambda: quarantine.capture(envelope, **about, id=message_id)  # noqa: E731
+            self.attempt("capture", asked, _same, message=message_id)
             self._number = newest
         message = held_id(newest - self.random.randrange(4))
         self._message = message
@@ -420,11 +420,11 @@ class ObjectUser(Client):
     def _call(self, request: Request) -> tuple[str, Any]:
         self._count += 1
         name = f"{self.session}-{self._count}"
-        ident = blake2b(name.encode(), digest_size=16).digest()
+        request_id = blake2b(name.encode(), digest_size=16).digest()
         shown = {"part": request.part, "method": request.method, "arguments": request.arguments, "request": name}
 
         def act() -> Any:
-            with once(ident):
+            with once(request_id):
                 return perform(request, self.node, self.random.choice((0.05, 0.3, 1.0)))
 
         outcome, result = self.attempt(request.kind, act, _same, **shown)

@@ -115,6 +115,6 @@ def test_acknowledged_mail_survives_the_loss_of_its_host(
 
     with Client(tmp_path / "mx2") as survivor:
         eventually(partial(succeeds, survivor.quarantine.list), what="a new leader")
-        for ident in acknowledged:
-            survivor.quarantine.release(ident, 1)
+        for message_id in acknowledged:
+            survivor.quarantine.release(message_id, 1)
     assert [each.data for each in postfix.taken] == [content + b".\r\n" for content in acknowledged.values()]

@@ -306,27 +306,30 @@ def test_quarantined_mail_can_be_inspected_released_and_discarded(run: Run, node
     for recipient in ("box@example.test", b"latin\xe9@example.test"):
         envelope.rcpt(recipient)
     digest = sha256(message).digest()
-    ident = node.quarantine.new_id()  # A program that uses it as the reference still keeps the message itself.
-    node.quarantine.capture(envelope, digest=digest, size=len(message), reference=ident, reason="virus", id=ident)
+    message_id = node.quarantine.new_id()  # A program that uses it as the reference still keeps the message itself.
+    node.quarantine.capture(
+        envelope, digest=digest, size=len(message), reference=message_id, reason="virus", id=message_id
+    )
     (row,) = value(run("quarantine", "list", "--json"))
-    assert (row["id"], row["first"], row["recipients"]) == (ident, "box@example.test", 2)
+    assert (row["id"], row["first"], row["recipients"]) == (message_id, "box@example.test", 2)
     assert "0 of 2" in run("quarantine", "list").stdout
-    shown = value(run("quarantine", "show", ident, "--json"))
+    shown = value(run("quarantine", "show", message_id, "--json"))
     assert shown["digest"] == digest.hex()
     assert shown["recipients"][1]["address"] == "latin\\xe9@example.test"
-    assert re.search("^intact +yes$", run("quarantine", "show", ident).stdout, re.MULTILINE)
-    assert run("quarantine", "release", ident, "1").stdout == "handed to Postfix for box@example.test: 250 taken\n"
-    assert value(run("quarantine", "release", ident, "2", "--json"))["state"] == "delivered"
-    again = run("quarantine", "release", ident, "1", "--json")
+    assert re.search("^intact +yes$", run("quarantine", "show", message_id).stdout, re.MULTILINE)
+    assert run("quarantine", "release", message_id, "1").stdout == "handed to Postfix for box@example.test: 250 taken\n"
+    assert value(run("quarantine", "release", message_id, "2", "--json"))["state"] == "delivered"
+    again = run("quarantine", "release", message_id, "1", "--json")
     assert again.exit_code == 4
     assert json.loads(again.stdout)["error"]["code"] == "quarantine-delivered"
     assert (
-        json.loads(run("quarantine", "release", ident, "3", "--json").stdout)["error"]["code"] == "quarantine-recipient"
+        json.loads(run("quarantine", "release", message_id, "3", "--json").stdout)["error"]["code"]
+        == "quarantine-recipient"
     )
     assert delivered == [b"box@example.test", b"latin\xe9@example.test"]
-    assert run("quarantine", "discard", ident).stdout == "discarded\n"
-    assert value(run("quarantine", "discard", ident, "--json")) == {"id": ident, "was_there": False}
-    unknown = run("quarantine", "show", ident)
+    assert run("quarantine", "discard", message_id).stdout == "discarded\n"
+    assert value(run("quarantine", "discard", message_id, "--json")) == {"id": message_id, "was_there": False}
+    unknown = run("quarantine", "show", message_id)
     assert unknown.exit_code == 4
     assert "it may have expired" in unknown.stderr
     assert run("quarantine", "show", "17").exit_code == 4

@@ -11,7 +11,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unava
 from raftcluster.internal.timing.latencies import Latencies
 from tests.long.fuzz.commands import Node
 
-IDENT = b"0123456789abcdef"
+REQUEST_ID = b"0123456789abcdef"
 
 
 def calls_of(callbacks: list[Any]) -> Calls:
@@ -19,7 +19,7 @@ def calls_of(callbacks: list[Any]) -> Calls:
     for callback in callbacks:
         requests.fields.extend(("counter", "a", callback, None, 1.0, 0.0))
     (batch,) = requests.take()
-    return Calls(IDENT, batch, 0, Node(list).applier)
+    return Calls(REQUEST_ID, batch, 0, Node(list).applier)
 
 
 class Callers:
@@ -95,8 +95,14 @@ def test_call_that_may_have_committed_fails_with_outcome_unknown() -> None:
 def test_batching_preserves_the_order_of_requests_with_ids() -> None:
     requests, later = Requests(Latencies()), 1.0 + 2 * WHEEL_SECONDS
     plain = [("a", None, 1.0), ("b", None, 1.0), ("a", None, later), ("a", None, 1.0)]
-    named = [("a", IDENT, 1.0), ("a", IDENT, 1.0), ("b", IDENT, 1.0), ("a", IDENT, 1.0), ("a", IDENT, later)]
-    for number, (machine, ident, deadline) in enumerate(plain + named):
-        requests.fields.extend((machine, number, print, ident, deadline, 0.0))
+    named = [
+        ("a", REQUEST_ID, 1.0),
+        ("a", REQUEST_ID, 1.0),
+        ("b", REQUEST_ID, 1.0),
+        ("a", REQUEST_ID, 1.0),
+        ("a", REQUEST_ID, later),
+    ]
+    for number, (machine, request_id, deadline) in enumerate(plain + named):
+        requests.fields.extend((machine, number, print, request_id, deadline, 0.0))
     assert [batch.commands for batch in requests.take()] == [[0, 3], [1], [2], [4, 5], [6], [7], [8]]
     assert requests.take() == []

@@ -96,9 +96,9 @@ def test_only_chosen_ids_are_kept(cluster: Cluster, is_worker: bool) -> None:
         host.greylist.check(client="192.0.2.1", sender="a@example.net", recipient="b@example.org", instance="1")
         host.greylist.check_many([Mail(client="192.0.2.2", sender="a@example.net", recipient="b@example.org")])
     assert kept(cluster[0]) == 0
-    ident = os.urandom(16)
+    request_id = os.urandom(16)
     for _ in range(2):
-        assert host.propose("orders", ["add", {"amount": 1, "key": "explicit"}], id=ident) == 1
+        assert host.propose("orders", ["add", {"amount": 1, "key": "explicit"}], id=request_id) == 1
         with once("several"):
             fill_batch()
             host.config.set("a", 2)
@@ -203,11 +203,11 @@ def test_command_is_not_applied_after_its_sender_was_told_to_try_again(monkeypat
     monkeypatch.setattr(limits, "RING_BYTES", limits.MIB)
     with Cluster(1, Shop, replay=False) as cluster:
         runtime = cluster[0]._runtime
-        ident = ChosenId(os.urandom(16))
+        request_id = ChosenId(os.urandom(16))
 
         def is_applied(submit_index: int) -> bool:
             answers = SimpleQueue()
-            operation = Operation("shop", ident, submit_index, [["sell", {}]])
+            operation = Operation("shop", request_id, submit_index, [["sell", {}]])
             runtime.call(lambda replica: replica.submit(operation, lambda results, _: answers.put(results)))
             return answers.get(timeout=PATIENCE_SECONDS)[0][0] == DONE
 
@@ -229,17 +229,17 @@ def test_marked_operation_unpacks_like_any_other() -> None:
 @pytest.mark.parametrize("minor", [protocol.OLDEST_MINOR, protocol.MINOR])
 def test_fingerprint_is_sent_only_to_a_node_that_knows_it(minor, first_index) -> None:
     sent = protocol.extended_id(ChosenId(b"c" * 16, b"c" * 9), first_index, minor)
-    ident, index = protocol.split_id(sent)
-    assert (ident, index) == (b"c" * 16, first_index)
-    assert ident.fingerprint == (b"c" * 9 if minor == protocol.MINOR else bytes(9))
+    request_id, index = protocol.split_id(sent)
+    assert (request_id, index) == (b"c" * 16, first_index)
+    assert request_id.fingerprint == (b"c" * 9 if minor == protocol.MINOR else bytes(9))
 
 
 @pytest.mark.parametrize("first_index", [None, 0, ord("c")])
 @pytest.mark.parametrize("kind", [bytes, ChosenId])
 def test_chosen_id_reaches_the_node_as_such(kind, first_index) -> None:
-    ident, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index, protocol.MINOR))
-    assert (ident, index) == (b"c" * 16, first_index)
-    assert type(ident) is kind
+    request_id, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index, protocol.MINOR))
+    assert (request_id, index) == (b"c" * 16, first_index)
+    assert type(request_id) is kind
 
 
 @pytest.mark.parametrize(

@@ -109,14 +109,14 @@ def test_call_with_an_undecodable_result_raises_outcome_unknown(callers: tuple[N
 
 @pytest.mark.parametrize("command", UNREADABLE_VALUES)
 def test_undecodable_result_does_not_affect_other_stored_results(command: str) -> None:
-    node, ident = commands.Node(lambda: [Faulty()]), bytes(16)
-    entry = (b"\0" + encode_entry(1, [encode_operation(Operation("faulty", ident, 0, ["a", command, "b"]))]), 2, 1)
+    node, request_id = commands.Node(lambda: [Faulty()]), bytes(16)
+    entry = (b"\0" + encode_entry(1, [encode_operation(Operation("faulty", request_id, 0, ["a", command, "b"]))]), 2, 1)
     expected = [[DONE, "a"], [UNREADABLE], [DONE, "b"]]
-    assert node.applier.apply(entry)[0] == [(ident, expected)]
+    assert node.applier.apply(entry)[0] == [(request_id, expected)]
     node.checkpoint(entry)
     node.open()
-    assert node.applier.results(ident) == expected
-    released = pack([[ident, 3, pack([[DONE, "a"], [DONE, UNREADABLE_VALUES[command]], [DONE, "b"]])]])
+    assert node.applier.results(request_id) == expected
+    released = pack([[request_id, 3, pack([[DONE, "a"], [DONE, UNREADABLE_VALUES[command]], [DONE, "b"]])]])
     assert node.store.scan("engine.ring", b"", None, 9) == [((2).to_bytes(8), released)]
 
 

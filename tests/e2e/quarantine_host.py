@@ -65,8 +65,8 @@ class MailHost:
         def held() -> list[str]:
             return [each.id for each in self._quarantine.list(consistency="local").messages if each.reason == subject]
 
-        (ident,) = eventually(held, READY_SECONDS, f"the message {subject!r} is held")
-        recipients = self._quarantine.show(ident).recipients
+        (message_id,) = eventually(held, READY_SECONDS, f"the message {subject!r} is held")
+        recipients = self._quarantine.show(message_id).recipients
         for number in range(1, len(recipients) + 1):
-            self._quarantine.release(ident, number)
+            self._quarantine.release(message_id, number)
         return sorted(each.address.decode() for each in recipients)

@@ -86,11 +86,11 @@ def share_table(node: Process, nodes: list[Process]) -> None:
     eventually(lambda: all(file.exists() and file.read_text() == text for file in files), SECONDS, "all have the table")
 
 
-def release_mail(node: Process, ident: str, subject: str) -> None:
+def release_mail(node: Process, message_id: str, subject: str) -> None:
     """Release at `node` a message that another node has taken, and see that it arrives once and unchanged."""
     assert node.postfix is not None
     node.do("call", "wait_ready", SECONDS)
-    node.do("call", "quarantine.release", ident, 1)
+    node.do("call", "quarantine.release", message_id, 1)
     assert [each.data for each in node.postfix.taken].count(held_mail.on_the_wire(subject)) == 1
 
 

@@ -113,8 +113,8 @@ class Mail:
     def ids(self) -> set[str]:
         return {row["id"] for row in self.nodes[1].json_of("quarantine", "list")}
 
-    def release(self, number: int, ident: str, recipient: int = 1) -> subprocess.CompletedProcess[str]:
-        return self.nodes[number].command("quarantine", "release", ident, str(recipient), "--json")
+    def release(self, number: int, message_id: str, recipient: int = 1) -> subprocess.CompletedProcess[str]:
+        return self.nodes[number].command("quarantine", "release", message_id, str(recipient), "--json")
 
     def found(self, subject: str) -> list[str]:
         """What is in the mailboxes of all hosts."""
@@ -182,15 +182,15 @@ def test_concurrent_release_at_two_hosts_delivers_once(mail: Mail) -> None:
     for attempt in range(3):
         before, subject = mail.ids(), f"raced {attempt}"
         mail.send(1, subject, RECIPIENT)
-        ident = mail.held(1, but=before)["id"]
+        message_id = mail.held(1, but=before)["id"]
         with ThreadPoolExecutor(3) as pool:
-            done = list(pool.map(lambda number: mail.release(number, ident), (1, 2, 3)))  # noqa: B023
+            done = list(pool.map(lambda number: mail.release(number, message_id), (1, 2, 3)))  # noqa: B023
         codes = [json.loads(each.stdout)["error"]["code"] for each in done if each.returncode]
         assert len(codes) == 2, [each.stderr for each in done]
         assert set(codes) <= {"quarantine-claimed", "quarantine-delivered"}
         eventually(lambda: mail.found(subject), READY_SECONDS, "it is delivered")  # noqa: B023
         mail.settle()
-        (row,) = mail.nodes[2].json_of("quarantine", "show", ident)["recipients"]
+        (row,) = mail.nodes[2].json_of("quarantine", "show", message_id)["recipients"]
         assert (row["state"], row["claims"], row["deliveries"]) == ("delivered", 1, 1)
     raced = [each for attempt in range(3) for each in mail.found(f"raced {attempt}")]
     assert len(raced) == 3

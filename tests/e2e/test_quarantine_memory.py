@@ -63,7 +63,7 @@ def test_memory_stays_bounded_while_quarantining_many_large_messages(tmp_path: P
             assert code == 250
             ids.append(text.decode().split()[-1])
 
-        files = [copying.directory / "quarantine" / ident for ident in ids]
+        files = [copying.directory / "quarantine" / message_id for message_id in ids]
         eventually(lambda: all(file.exists() for file in files), what="the copies")
         for number, file in enumerate(files):
             is_whole = file.read_bytes() == mail(number)

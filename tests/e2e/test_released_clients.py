@@ -101,12 +101,12 @@ def test_malware_is_released_only_on_request_at_a_node_of_the_newest_release(sta
     with smtplib.LMTP("127.0.0.1", host.lmtp_port, local_hostname="mx1", timeout=SECONDS) as client:
         client.ehlo()
         reply, _ = send(client, b"X-Virus-Status: Infected\r\n" + MESSAGE)
-    ident = reply.split()[-1]
+    message_id = reply.split()[-1]
     for count, words in enumerate((["1"], ["2", "--alone"])):
-        refused = host.run(CURRENT, "quarantine", "release", ident, *words, "--json")
+        refused = host.run(CURRENT, "quarantine", "release", message_id, *words, "--json")
         assert json.loads(refused.stdout)["error"]["code"] == "quarantine-malware"
         assert len(host.mail_server.taken) == count
-        host.output(CURRENT, "quarantine", "release", ident, *words, "--malware")
+        host.output(CURRENT, "quarantine", "release", message_id, *words, "--malware")
         assert len(host.mail_server.taken) == count + 1
 
 

@@ -35,21 +35,21 @@ def host(cluster: Cluster, request: pytest.FixtureRequest) -> Any:
 
 
 def test_uuid_request_id_is_equivalent_to_its_bytes(cluster: Cluster, host: Any) -> None:
-    ident = uuid4()
-    add = ["add", {"key": ident.hex}]
+    request_id = uuid4()
+    add = ["add", {"key": request_id.hex}]
     outcomes: SimpleQueue[Any] = SimpleQueue()
-    assert host.propose("visits", add, id=ident.bytes, deadline=SECONDS) == 1
-    assert host.propose("visits", add, id=ident, deadline=SECONDS) == 1
-    assert asyncio.run(host.apropose("visits", add, id=ident, deadline=SECONDS)) == 1
-    host.submit("visits", add, lambda *outcome: outcomes.put(outcome), id=ident, deadline=SECONDS)
+    assert host.propose("visits", add, id=request_id.bytes, deadline=SECONDS) == 1
+    assert host.propose("visits", add, id=request_id, deadline=SECONDS) == 1
+    assert asyncio.run(host.apropose("visits", add, id=request_id, deadline=SECONDS)) == 1
+    host.submit("visits", add, lambda *outcome: outcomes.put(outcome), id=request_id, deadline=SECONDS)
     assert outcomes.get(timeout=SECONDS) == (1, None)
-    cluster[0].submit_many("visits", [add], lambda *outcome: outcomes.put(outcome), ids=[ident], deadline=SECONDS)
+    cluster[0].submit_many("visits", [add], lambda *outcome: outcomes.put(outcome), ids=[request_id], deadline=SECONDS)
     assert outcomes.get(timeout=SECONDS) == ([1], {})
     visits = Visits(host, deadline=SECONDS)
-    for each in (ident, ident.bytes):
+    for each in (request_id, request_id.bytes):
         with once(each):
-            assert [visits.add(key=ident.hex), visits.add(key=ident.hex)] == [1, 2]
-    assert visits.get(ident.hex) == 2
+            assert [visits.add(key=request_id.hex), visits.add(key=request_id.hex)] == [1, 2]
+    assert visits.get(request_id.hex) == 2
 
 
 def test_error_for_an_oversized_result_suggests_a_workaround(host: Any) -> None:

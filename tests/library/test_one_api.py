@@ -70,8 +70,8 @@ def site(tmp_path_factory):
         node.quarantine.attach(bytes(32), lambda reference: io.BytesIO(BODY), lambda *_: "250 Ok")
         envelope = Envelope("anna@example.net")
         envelope.rcpt("ben@example.org")
-        for ident in IDS:
-            node.quarantine.capture(envelope, id=ident, digest=VALUES["digest"][0], size=len(BODY), reference="a")
+        for message_id in IDS:
+            node.quarantine.capture(envelope, id=message_id, digest=VALUES["digest"][0], size=len(BODY), reference="a")
         node.config.set("a/b", {"nested": [1]})
         node.config.register("limits", Limits)
         node.notifications.publish("info", "news", payload=[1])

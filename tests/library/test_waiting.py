@@ -283,26 +283,26 @@ def test_blocked_threads_wake_on_lease_release_and_queue_put(host: Node | Worker
             locker = pool.submit(second.acquire)
             taker = pool.submit(jobs.get, LONG)
             run_without_threads(lambda: until_idle(polls))
-            ident = jobs.put(1)
+            job_id = jobs.put(1)
         assert locker.result(PATIENCE_SECONDS)
-        assert taker.result(PATIENCE_SECONDS) == Delivery(1, ident, 1)
+        assert taker.result(PATIENCE_SECONDS) == Delivery(1, job_id, 1)
     assert second.release()
-    assert jobs.acknowledge(ident)
+    assert jobs.acknowledge(job_id)
 
 
 def test_waiting_consumer_receives_an_item_whose_visibility_timeout_expired(
     cluster: Cluster, host: Node | Worker, polls: list[object]
 ) -> None:
     jobs = Jobs(host)
-    ident = jobs.put(1)
+    job_id = jobs.put(1)
     assert jobs.take(lifetime=0.2) is not None
     with ThreadPoolExecutor() as pool:
-        assert pool.submit(jobs.get, LONG, lifetime=3600).result(PATIENCE_SECONDS) == Delivery(1, ident, 2)
+        assert pool.submit(jobs.get, LONG, lifetime=3600).result(PATIENCE_SECONDS) == Delivery(1, job_id, 2)
         taker = pool.submit(jobs.get, LONG)
         run_without_threads(lambda: until_idle(polls))
         cluster.advance(3600)
-        assert taker.result(PATIENCE_SECONDS) == Delivery(1, ident, 3)
-    assert jobs.acknowledge(ident)
+        assert taker.result(PATIENCE_SECONDS) == Delivery(1, job_id, 3)
+    assert jobs.acknowledge(job_id)
 
 
 def test_waiters_wake_without_polling_when_a_delayed_item_becomes_ready(
@@ -311,20 +311,20 @@ def test_waiters_wake_without_polling_when_a_delayed_item_becomes_ready(
     jobs = Jobs(host)
     delay = 10 * POLL_SECONDS
     began = jobs.now
-    ident = jobs.schedule(1, delay=delay)
+    job_id = jobs.schedule(1, delay=delay)
     polls.clear()
-    assert jobs.get(LONG) == Delivery(1, ident, 1)
-    assert jobs.fail(ident, 1, delay=delay)
-    assert run_without_threads(jobs.aget) == Delivery(1, ident, 2)
+    assert jobs.get(LONG) == Delivery(1, job_id, 1)
+    assert jobs.fail(job_id, 1, delay=delay)
+    assert run_without_threads(jobs.aget) == Delivery(1, job_id, 2)
     assert polls.count("read") < 20  # Polling would need more, and waking at the time needs about half.
     assert jobs.now >= began + 2 * delay
-    assert jobs.acknowledge(ident)
+    assert jobs.acknowledge(job_id)
 
 
 def test_get_returns_a_delayed_item_from_a_custom_queue(cluster: Cluster) -> None:
     timed = Timed(cluster[0])
-    ident = timed.put(round(timed.now * 1000) + 200)
-    assert run_without_threads(timed.aget).id == ident
+    job_id = timed.put(round(timed.now * 1000) + 200)
+    assert run_without_threads(timed.aget).id == job_id
 
 
 @pytest.mark.parametrize("by_the_loop", [False, True], ids=["cancelled", "at the end of asyncio.run"])
@@ -332,7 +332,7 @@ def test_canceled_task_releases_its_lease_and_queue_item(
     host: Node | Worker, monkeypatch: pytest.MonkeyPatch, by_the_loop: bool
 ) -> None:
     jobs = Jobs(host)
-    ident = jobs.schedule(1, max_attempts=1)
+    job_id = jobs.schedule(1, max_attempts=1)
     lease = host.lease("lock", seconds=3600)
 
     async def cancel_when_sent(owner: Any, waiting: Callable[[], Any]) -> None:
@@ -359,8 +359,8 @@ def test_canceled_task_releases_its_lease_and_queue_item(
     assert host.lease.list() == []
     sender = host._objects.runtime if isinstance(host, Node) else jobs._context._typed_proposer("take")
     asyncio.run(cancel_when_sent(sender, lambda: jobs.aget(lifetime=3600)))
-    assert jobs.take() == Delivery(1, ident, 2)
-    assert jobs.acknowledge(ident)
+    assert jobs.take() == Delivery(1, job_id, 2)
+    assert jobs.acknowledge(job_id)
 
 
 @pytest.mark.slow
@@ -372,9 +372,9 @@ def test_next_waiter_is_served_after_earlier_ones_cancel_or_time_out(host: Node 
         assert await impatient is None
         cancelled.cancel()
         await until_idle(polls)
-        ident = await jobs.put.acall(1)
-        assert await last == Delivery(1, ident, 1)
-        assert await jobs.acknowledge.acall(ident)
+        job_id = await jobs.put.acall(1)
+        assert await last == Delivery(1, job_id, 1)
+        assert await jobs.acknowledge.acall(job_id)
 
     run_without_threads(work)
 
@@ -387,9 +387,9 @@ def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> No
         eventually(lambda: waiters(node._objects.lines("jobs")))
         with pytest.raises(Rejected, match="must not wait"):
             node.query("lease", lambda *_: Jobs(node).get())
-        ident = Jobs(node).put(1)
+        job_id = Jobs(node).put(1)
         assert taker.result(PATIENCE_SECONDS) is not None
-    assert Jobs(node).acknowledge(ident)
+    assert Jobs(node).acknowledge(job_id)
 
 
 @pytest.mark.slow
@@ -405,11 +405,11 @@ def test_worker_polls_if_its_node_refuses_the_stream_of_changes(cluster: Cluster
                 locker = pool.submit(second.acquire)
                 taker = pool.submit(run_without_threads, Jobs(worker).aget)
                 eventually(lambda: server.stats().get("calls", 0) > 20)
-                ident = Jobs(node).put(1)
+                job_id = Jobs(node).put(1)
             assert locker.result(PATIENCE_SECONDS)
-            assert taker.result(PATIENCE_SECONDS) == Delivery(1, ident, 1)
+            assert taker.result(PATIENCE_SECONDS) == Delivery(1, job_id, 1)
             assert second.release()
-            assert Jobs(node).acknowledge(ident)
+            assert Jobs(node).acknowledge(job_id)
     finally:
         server.close()
 

@@ -56,12 +56,12 @@ def test_member_removal_reports_how_many_messages_would_be_lost(
             hold(node, message("not copied"))
         for _ in range(30):
             content = message("drawn")
-            ident = hold(draw.choice(nodes), content)
+            message_id = hold(draw.choice(nodes), content)
             files = {node: draw.choice([content, content[::-1], b""]) for node in nodes}
             for node, stored in files.items():
-                file_of(node, ident).unlink(missing_ok=True)
+                file_of(node, message_id).unlink(missing_ok=True)
                 if stored:
-                    file_of(node, ident).write_bytes(stored)
+                    file_of(node, message_id).write_bytes(stored)
             intact = [node.name for node, stored in files.items() if stored == content]
             if len(intact) == 1:
                 only[intact[0]] += 1
@@ -89,11 +89,11 @@ def test_member_removal_waits_until_its_quarantined_mail_is_replicated(
         content = message("only there")
         with monkeypatch.context() as slow_line:
             stop_copying(slow_line)
-            ident = hold(leaving, content)
+            message_id = hold(leaving, content)
             with pytest.raises(TryAgain, match="lost with mx1: 1"):
                 staying.members.remove("mx1", wait_s=0)
         staying.members.remove("mx1", wait_s=60)
-        assert file_of(staying, ident).read_bytes() == content
+        assert file_of(staying, message_id).read_bytes() == content
 
 
 def test_recovery_is_refused_while_a_member_with_newer_data_is_reachable(tmp_path: Path) -> None:

@@ -102,7 +102,7 @@ def test_removed_host_leaves_the_jobs_to_the_cluster_and_a_stopped_one_keeps_the
 @pytest.mark.parametrize("hangs", [False, True])
 def test_members_wait_for_a_slow_host_but_not_for_one_that_hangs(three, stack, monkeypatch, hangs):
     ids = [hold(three[2], message(str(number))) for number in range(2)]
-    eventually(lambda: all(file_of(node, ident).exists() for node in three for ident in ids))
+    eventually(lambda: all(file_of(node, message_id).exists() for node in three for message_id in ids))
     add_jobs(three[0])
     monkeypatch.setattr(destruction, "DESTROY_TIMEOUT", 2.0)
     monkeypatch.setattr(reconciler, "SIGN_OF_LIFE_INTERVAL", 0.1)

@@ -85,19 +85,21 @@ def senders(node: Node) -> list[str]:
     return sorted(each["sender"] for each in node.greylist.records.show(consistency="linearizable")["records"])
 
 
-def record(node: Node, ident: str):
+def record(node: Node, message_id: str):
     return node.query(
-        "quarantine", lambda tables, now: read_message(tables, now, bytes.fromhex(ident)), consistency="linearizable"
+        "quarantine",
+        lambda tables, now: read_message(tables, now, bytes.fromhex(message_id)),
+        consistency="linearizable",
     )
 
 
 def assert_released_once(node: Node, smtp: SmtpServer, held: dict[str, bytes]) -> None:
     before = len(smtp.taken)
-    for ident in held:
-        record(node, ident)
-        node.quarantine.release(ident, 1)
+    for message_id in held:
+        record(node, message_id)
+        node.quarantine.release(message_id, 1)
         with pytest.raises(AlreadyDelivered):
-            node.quarantine.release(ident, 1)
+            node.quarantine.release(message_id, 1)
     assert [each.data for each in smtp.taken[before:]] == [each + b".\r\n" for each in held.values()]
 
 
@@ -114,7 +116,7 @@ def test_host_brings_its_mail_and_greylist_and_the_settings_of_the_cluster_win(c
         node.quarantine.release(released, 1)
         discarded = hold(node, message("discarded"))
         node.quarantine.discard(discarded)
-        records = {ident: record(node, ident) for ident in [*held, released][1:]}
+        records = {message_id: record(node, message_id) for message_id in [*held, released][1:]}
 
     arguments = invitation(cluster)
     joined = raftcluster.join(host, keep_data=True, **arguments)
@@ -123,8 +125,8 @@ def test_host_brings_its_mail_and_greylist_and_the_settings_of_the_cluster_win(c
         eventually(lambda: not is_merging(host))
         assert node.config.get("site/name", consistency="linearizable") == "cluster"
         assert senders(cluster) == ["a@example.net", "own@example.net"]
-        assert {ident: record(cluster, ident) for ident in records} == records
-        eventually(lambda: all(file_of(each, ident).exists() for ident in held for each in (cluster, node)))
+        assert {message_id: record(cluster, message_id) for message_id in records} == records
+        eventually(lambda: all(file_of(each, message_id).exists() for message_id in held for each in (cluster, node)))
         assert_released_once(cluster, smtp, held)
         with pytest.raises(AlreadyDelivered):
             cluster.quarantine.release(released, 1)
@@ -136,7 +138,7 @@ def test_host_brings_its_mail_and_greylist_and_the_settings_of_the_cluster_win(c
     raftcluster.restore(tmp_path / "restored", joined.backup, node="mx2", listen=address())
     with start(tmp_path / "restored") as node:
         assert node.config.get("site/name") == "host"
-        assert_released_once(node, smtp, {ident: held[ident] for ident in held if ident in records})
+        assert_released_once(node, smtp, {message_id: held[message_id] for message_id in held if message_id in records})
 
 
 def test_commands_join_by_files_with_the_mail_that_arrived_after_the_request(cluster, host, start, smtp, tmp_path):
@@ -168,34 +170,34 @@ def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smt
     for side, name in enumerate(["mx1", "mx2"]):
         raftcluster.restore(tmp_path / name, tmp_path / "backup", node=name, listen=address())
         with start(tmp_path / name) as node:
-            for ident, fate in zip(held, fates, strict=True):
+            for message_id, fate in zip(held, fates, strict=True):
                 if fate[side].startswith("released"):
-                    node.quarantine.release(ident, 1)
+                    node.quarantine.release(message_id, 1)
                 if fate[side] == "discarded":
-                    node.quarantine.discard(ident)
+                    node.quarantine.discard(message_id)
                 elif fate[side].endswith("in bulk"):
-                    propose(node, ["discard-many", [bytes.fromhex(ident)], "", name, ""])
+                    propose(node, ["discard-many", [bytes.fromhex(message_id)], "", name, ""])
     with start(tmp_path / "mx1") as cluster:
         join(cluster, tmp_path / "mx2")
         with start(tmp_path / "mx2") as node:
             eventually(lambda: not is_merging(tmp_path / "mx2"))
-            for ident, (ours, theirs) in zip(held, fates, strict=True):
+            for message_id, (ours, theirs) in zip(held, fates, strict=True):
                 if ours == "held" and not theirs.startswith("released"):
-                    assert_released_once(cluster, smtp, {ident: held[ident]})
+                    assert_released_once(cluster, smtp, {message_id: held[message_id]})
                     continue
                 is_gone = "discarded" in ours
                 with pytest.raises(UnknownMessage if is_gone else AlreadyDelivered):
-                    cluster.quarantine.release(ident, 1)
+                    cluster.quarantine.release(message_id, 1)
                 if "discarded" not in theirs:
-                    assert file_of(node, ident).exists() != is_gone
+                    assert file_of(node, message_id).exists() != is_gone
 
 
 def test_cluster_remembers_a_limited_number_of_deleted_messages(cluster, monkeypatch):
     monkeypatch.setattr("raftcluster.mail.quarantine.machine.DELETIONS_MAX", 2)
     ids = sorted(hold(cluster, message(str(number))) for number in range(3))
     (batch,) = cluster.query("quarantine", lambda tables, now: list(merging.record_batches(tables, now)))
-    for ident in ids:
-        cluster.quarantine.discard(ident)
+    for message_id in ids:
+        cluster.quarantine.discard(message_id)
     left_out, _ = propose(cluster, ["merge", batch, "mx2"])
     assert [each.hex() for each in left_out] == ids[1:]
     assert cluster.verify().verdict == "sound"
@@ -233,7 +235,7 @@ def test_hosts_of_a_dismantled_cluster_form_another(cluster, host, start, smtp, 
     with start(host) as node:
         eventually(lambda: cluster.members.get("mx2").role == "voter")
         held = {hold(each, body): body for each in (cluster, node) for body in [message(each.name)]}
-        eventually(lambda: all(file_of(each, ident).exists() for ident in held for each in (cluster, node)))
+        eventually(lambda: all(file_of(each, message_id).exists() for message_id in held for each in (cluster, node)))
         cluster.destroy("mx1", every_node=True, keep_data=True)
         eventually(lambda: cluster.closed and node.closed and not list(tmp_path.glob("*/leave.json")))
     with start(tmp_path / "mx1") as alone:
@@ -267,9 +269,9 @@ def test_all_tables_of_the_greylist_arrive_in_several_parts(cluster, host, start
 
 @pytest.mark.parametrize("wrong", [None, "text", [], [[]], [[0] * 12], -1.0])
 def test_malformed_copy_of_a_record_is_rejected(cluster, wrong):
-    ident = hold(cluster, message("model"))
+    message_id = hold(cluster, message("model"))
     ((copy,),) = cluster.query("quarantine", lambda tables, now: list(merging.record_batches(tables, now)))
-    cluster.quarantine.discard(ident)
+    cluster.quarantine.discard(message_id)
     for at in range(len(copy)):
         if copy[at] != wrong:
             with pytest.raises(Rejected):
@@ -278,15 +280,15 @@ def test_malformed_copy_of_a_record_is_rejected(cluster, wrong):
 
 
 def test_message_whose_id_is_taken_gets_another(cluster, host, start, smtp):
-    ident = cluster.quarantine.new_id()
+    message_id = cluster.quarantine.new_id()
     messages = [message("of the cluster"), message("of the host")]
 
     def hold_as(node, body):
         envelope = Envelope("a@example.net")
         envelope.rcpt("b@example.org")
-        node._mail.quarantine.held_mail.store.put(ident, body)
+        node._mail.quarantine.held_mail.store.put(message_id, body)
         backend_of(node.quarantine).capture(
-            envelope, hashlib.sha256(body).digest(), len(body), ident, "", None, ident, 30
+            envelope, hashlib.sha256(body).digest(), len(body), message_id, "", None, message_id, 30
         )
 
     hold_as(cluster, messages[0])
@@ -295,8 +297,8 @@ def test_message_whose_id_is_taken_gets_another(cluster, host, start, smtp):
     join(cluster, host)
     with start(host) as node:
         eventually(lambda: not is_merging(host))
-        (other,) = {each.name for each in (host / "quarantine").glob("[0-9a-f]*")} - {ident}
-        assert_released_once(cluster, smtp, dict(zip([ident, other], messages, strict=True)))
+        (other,) = {each.name for each in (host / "quarantine").glob("[0-9a-f]*")} - {message_id}
+        assert_released_once(cluster, smtp, dict(zip([message_id, other], messages, strict=True)))
 
 
 def test_files_stay_while_their_records_cannot_be_merged(cluster, host, start, smtp, monkeypatch):

@@ -116,7 +116,7 @@ def test_dismantled_members_keep_the_state_and_the_mail_that_they_received(three
         assert len({former_id, *(node.cluster_id for node in alone)}) == 4
         shares = {node.name: held(node) for node in alone}
         assert max(Counter(itertools.chain(*shares.values())).values()) == 1
-        assert all(ident in shares[name] for ident, name in acknowledged.items())
+        assert all(message_id in shares[name] for message_id, name in acknowledged.items())
         for number, node in enumerate(alone):
             assert [each.name for each in node.members.list()] == [node.name]
             assert node.config.get("shop/colour") == "green"
@@ -132,8 +132,8 @@ def test_dismantled_members_keep_the_state_and_the_mail_that_they_received(three
 
 def test_message_whose_receiver_gets_the_file_only_after_its_claims_is_on_one_host(three, monkeypatch):
     """A host that has just joined again is still fetching the mail that it had received earlier."""
-    ident = hold(three[2])
-    wait_for_copies(three, [ident])
+    message_id = hold(three[2])
+    wait_for_copies(three, [message_id])
     can_release = MessageDivision._can_release
 
     def has_file_in_time(division, message, is_reading):
@@ -142,7 +142,7 @@ def test_message_whose_receiver_gets_the_file_only_after_its_claims_is_on_one_ho
     monkeypatch.setattr(MessageDivision, "_can_release", has_file_in_time)
     three[0].destroy("test", every_node=True, keep_data=True)
     with ExitStack() as stack:
-        assert [held(reopen(stack, three, number)) for number in range(3)] == [set(), set(), {ident}]
+        assert [held(reopen(stack, three, number)) for number in range(3)] == [set(), set(), {message_id}]
 
 
 def test_mail_of_a_host_that_is_down_goes_to_one_member_and_stays_on_that_host(three):
@@ -157,8 +157,8 @@ def test_mail_of_a_host_that_is_down_goes_to_one_member_and_stays_on_that_host(t
         alone = [reopen(stack, three, number, release=("127.0.0.1", postfix.port)) for number in (0, 1)]
         assert sorted([*held(alone[0]), *held(alone[1])]) == sorted(ids)
         for node in alone:
-            for ident in held(node):
-                assert node.quarantine.release(ident, 1).state == "delivered"
+            for message_id in held(node):
+                assert node.quarantine.release(message_id, 1).state == "delivered"
         with Node.open(three.path(2), quarantine=LMTP, ready_seconds=0) as returned:
             eventually(lambda: returned.closed, SECONDS, "it finds the tombstone")
         with Node.open(three.path(2), quarantine=LMTP) as node:
@@ -167,7 +167,7 @@ def test_mail_of_a_host_that_is_down_goes_to_one_member_and_stays_on_that_host(t
 
 
 def test_tombstone_of_a_dismantled_cluster_deletes_nothing(three):
-    ident = hold(three[2])
+    message_id = hold(three[2])
     former_id = three[2].cluster_id
     three.stop(2)
     destroy_without(three[0], "mx2", keep_data=True)
@@ -176,7 +176,7 @@ def test_tombstone_of_a_dismantled_cluster_deletes_nothing(three):
     raftcluster.bury(three.path(2), kept.find(former_id))
     with Node.open(three.path(2), quarantine=LMTP) as node:
         assert node.cluster_id != former_id
-        assert held(node) == {ident}
+        assert held(node) == {message_id}
 
 
 def test_decision_about_the_data_cannot_be_changed(three, monkeypatch):
@@ -194,13 +194,13 @@ def test_greylist_treats_the_dismantling_as_an_outage(three, monkeypatch):
 
 
 def test_release_that_is_under_way_is_known_to_the_host_that_keeps_the_message(three):
-    ident = bytes.fromhex(hold(three[0]))
+    message_id = bytes.fromhex(hold(three[0]))
     releaser = three[1]
-    token, _ = propose(releaser._runtime, ["claim", ident, 1, releaser.id, releaser.name, "", 60_000])
+    token, _ = propose(releaser._runtime, ["claim", message_id, 1, releaser.id, releaser.name, "", 60_000])
     releaser.destroy("test", every_node=True, keep_data=True)
-    propose(releaser._runtime, ["finish", ident, 1, token, True, "250 ok", "", releaser.name])
+    propose(releaser._runtime, ["finish", message_id, 1, token, True, "250 ok", "", releaser.name])
     with ExitStack() as stack, pytest.raises(AlreadyDelivered):
-        reopen(stack, three, 0).quarantine.release(ident.hex(), 1)
+        reopen(stack, three, 0).quarantine.release(message_id.hex(), 1)
 
 
 def test_hosts_of_a_roster_stay_apart_after_the_dismantling(tmp_path):
@@ -310,8 +310,8 @@ def test_forced_removal_does_not_wait_for_the_disks_of_the_members(three, monkey
 
 
 def test_suspended_node_still_removes_a_running_member(three):
-    ident = hold(three[2])
-    wait_for_copies(three, [ident])
+    message_id = hold(three[2])
+    wait_for_copies(three, [message_id])
     three[0]._runtime.call(lambda replica: replica.suspend("only the members may change"))
     with pytest.raises(raftcluster.Unavailable, match="only the members"):
         three[0].config.set("shop/colour", "red")
@@ -376,7 +376,7 @@ def test_full_disk_refuses_leaving_and_changes_nothing(stopped_member, tmp_path,
 def test_leaving_is_finished_after_a_crash_by_a_second_call_or_by_a_start(
     stopped_member, tmp_path, failpoint, is_repeated
 ):
-    template, ident, former_id = stopped_member
+    template, message_id, former_id = stopped_member
     path = Path(shutil.copytree(template, tmp_path / "data"))
     program = "import sys, raftcluster; raftcluster.destroy_host(sys.argv[1], confirm='test', keep_data=True)"
     child = subprocess.run([sys.executable, "-c", program, path], env={**os.environ, failpoints.VARIABLE: failpoint})
@@ -386,6 +386,6 @@ def test_leaving_is_finished_after_a_crash_by_a_second_call_or_by_a_start(
         assert not (path / LEAVE).exists()
     with Node.open(path, quarantine=LMTP) as node:
         assert node.cluster_id != former_id
-        assert held(node) == {ident}
+        assert held(node) == {message_id}
         assert len([each for each in (path / "certificates").iterdir() if each.is_dir()]) == 1
         hold(node)

@@ -315,20 +315,20 @@ def test_actions_on_quarantined_messages_are_logged_with_audit_details(
 
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
-    ident = captured(1)
+    message_id = captured(1)
     when = datetime.fromtimestamp(cluster.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    whom = {"message_id": ident.hex(), "number": 2, "recipient": "c@example.org", "changed": when}
+    whom = {"message_id": message_id.hex(), "number": 2, "recipient": "c@example.org", "changed": when}
     jane, joe = {"author": "jane", "origin": "mx7"}, {"author": "joe", "origin": "mx8"}
-    (token, _) = do("claim", ident, 2, "n7", "mx7", "jane", 1_000)
-    do("finish", ident, 2, token, False, "450 later", "jane", "mx7")
-    (token, _) = do("claim", ident, 2, "n7", "mx7", "jane", 1_000)
+    (token, _) = do("claim", message_id, 2, "n7", "mx7", "jane", 1_000)
+    do("finish", message_id, 2, token, False, "450 later", "jane", "mx7")
+    (token, _) = do("claim", message_id, 2, "n7", "mx7", "jane", 1_000)
     cluster.host.now += 1_000
-    (other, _) = do("claim", ident, 2, "n8", "mx8", "joe", 1_000)
-    do("finish", ident, 2, token, True, "250 first", "jane", "mx7")
-    do("finish", ident, 2, other, True, "250 second", "joe", "mx8")
+    (other, _) = do("claim", message_id, 2, "n8", "mx8", "joe", 1_000)
+    do("finish", message_id, 2, token, True, "250 first", "jane", "mx7")
+    do("finish", message_id, 2, other, True, "250 second", "joe", "mx8")
     audited.stop()
-    do("discard", ident, "joe", "mx8")
-    do("discard", ident, "joe", "mx8")
+    do("discard", message_id, "joe", "mx8")
+    do("discard", message_id, "joe", "mx8")
     monkeypatch.setattr(auditor, "POLL_SECONDS", 0.01)
     again = RunningAuditor(cluster, tmp_path)
     eventually(lambda: "quarantine-discarded" in again.names())
@@ -346,7 +346,7 @@ def test_actions_on_quarantined_messages_are_logged_with_audit_details(
         ("quarantine-claimed", {**whom, **joe, "changed": later}),
         ("quarantine-delivered", {**whom, **jane, "changed": later, "detail": "250 first", "deliveries": 1}),
         ("quarantine-delivered", {**whom, **joe, "changed": later, "detail": "250 second", "deliveries": 2}),
-        ("quarantine-discarded", {"message_id": ident.hex(), "delivered": 1, **joe, "changed": later}),
+        ("quarantine-discarded", {"message_id": message_id.hex(), "delivered": 1, **joe, "changed": later}),
     ]
     assert b"a-reference" not in again.directory.events.read_bytes()
     shorten_histories(monkeypatch, 3)

@@ -82,8 +82,12 @@ class Log:
     def apply(self):
         waiting, self.waiting, groups = self.waiting, [], {}
         self.index += 1
-        for machine, ident, command, callback in waiting:
-            key = (machine, ident or hashlib.md5(f"{self.index}{machine}".encode()).digest(), ident and len(groups))
+        for machine, request_id, command, callback in waiting:
+            key = (
+                machine,
+                request_id or hashlib.md5(f"{self.index}{machine}".encode()).digest(),
+                request_id and len(groups),
+            )
             groups.setdefault(key, []).append((command, callback))
         packed = [
             codec.pack([*key[:2], self.index, [command for command, _ in group]]) for key, group in groups.items()
@@ -92,9 +96,9 @@ class Log:
         for machine, listener in self.listeners:
             if machine in machines:
                 listener(self.index)
-        for (ident, results), group in zip(answers, groups.values(), strict=True):
+        for (request_id, results), group in zip(answers, groups.values(), strict=True):
             for result, (command, callback) in zip(results, group, strict=True):
-                print("applied", ident.hex(), ascii(command), ascii(result))
+                print("applied", request_id.hex(), ascii(command), ascii(result))
                 callback(None if result[0] else result[1], operations.error_of(result))
 
     def checkpoint(self):

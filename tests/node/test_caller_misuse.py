@@ -35,7 +35,7 @@ from tests.support.policy_client import PolicyClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-IDENT = bytes(range(16))
+REQUEST_ID = bytes(range(16))
 MAIL: dict[str, Any] = {"client": "192.0.2.9", "sender": "a@example.net", "recipient": "b@example.org"}
 
 
@@ -139,28 +139,30 @@ def test_pending_command_fails_with_outcome_unknown_when_the_node_crashes(node: 
 def test_retry_of_a_possibly_applied_command_raises_outcome_unknown(node: Node) -> None:
     set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
-        node.propose("counter", "a", id=IDENT, deadline=0.1)
+        node.propose("counter", "a", id=REQUEST_ID, deadline=0.1)
     bounds = node._replica.bounds
     node._replica.bounds = replace(bounds, pending=0)
     with pytest.raises(OutcomeUnknown):
-        node.propose("counter", "a", id=IDENT, deadline=0.1)
+        node.propose("counter", "a", id=REQUEST_ID, deadline=0.1)
     with pytest.raises(Unavailable):
         node.propose("counter", "a", deadline=0.1)
     node._replica.bounds = bounds
     set_health(node, "ok")
-    assert node.propose("counter", "a", id=IDENT) == 1
+    assert node.propose("counter", "a", id=REQUEST_ID) == 1
 
 
 def test_retry_after_the_result_is_evicted_is_not_applied_twice(node: Node) -> None:
     node._replica.applier._ring._capacity = 4
     set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
-        node._runtime.propose("counter", "a", id=IDENT, deadline=0.1)  # As the library does with an id that it draws.
+        node._runtime.propose(
+            "counter", "a", id=REQUEST_ID, deadline=0.1
+        )  # As the library does with an id that it draws.
     set_health(node, "ok")
     for _ in range(10):
         node.propose("counter", "b")
     with pytest.raises(OutcomeUnknown):
-        node._runtime.propose("counter", "a", id=IDENT)
+        node._runtime.propose("counter", "a", id=REQUEST_ID)
     assert node.propose("counter", "a") == 2
 
 
@@ -168,7 +170,7 @@ def test_operation_ids_are_unpredictable(node: Node) -> None:
     for _ in range(3):
         node.propose("counter", "a")
     ids = node._runtime.call(lambda replica: list(replica.applier._ring._results))
-    assert len({ident[:8] for ident in ids}) == len(ids) >= 3
+    assert len({request_id[:8] for request_id in ids}) == len(ids) >= 3
 
 
 def test_failure_traceback_does_not_grow_with_each_refused_call(node: Node) -> None:

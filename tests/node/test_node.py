@@ -71,8 +71,8 @@ def test_command_is_applied_once_and_visible_on_all_nodes(cluster: Cluster) -> N
 
 @pytest.mark.slow
 def test_duplicate_request_id_is_applied_once(cluster: Cluster) -> None:
-    ident = os.urandom(16)
-    assert {cluster.nodes[number].propose("counter", "once", id=ident) for number in (0, 1, 2, 0)} == {1}
+    request_id = os.urandom(16)
+    assert {cluster.nodes[number].propose("counter", "once", id=request_id) for number in (0, 1, 2, 0)} == {1}
 
 
 def test_concurrent_async_proposals_are_each_applied_once(cluster: Cluster) -> None:
@@ -226,10 +226,10 @@ def test_tables_of_a_stopped_node_are_readable_with_plain_lmdb(tmp_path: Path) -
 def test_state_and_request_ids_survive_a_restart(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)
     with Node.open(path, machines=[Counter()]) as node:
-        ident = b"0123456789abcdef"
-        assert [node.propose("counter", "a"), node.propose("counter", "a", id=ident)] == [1, 2]
+        request_id = b"0123456789abcdef"
+        assert [node.propose("counter", "a"), node.propose("counter", "a", id=request_id)] == [1, 2]
     with Node.open(path, machines=[Counter()]) as node:
-        assert node.propose("counter", "a", id=ident) == 2
+        assert node.propose("counter", "a", id=request_id) == 2
         assert node.propose("counter", "a") == 3
 
 

@@ -89,8 +89,8 @@ def test_batching_calls_with_request_ids_requires_a_feature_flag(
     box: SimpleQueue[Any] = SimpleQueue()
 
     def submit(_: object) -> None:
-        for ident in (A, B, C):
-            node.submit("counter", "x", lambda value, error: box.put(value), id=ident, deadline=SECONDS)
+        for request_id in (A, B, C):
+            node.submit("counter", "x", lambda value, error: box.put(value), id=request_id, deadline=SECONDS)
 
     with monkeypatch.context() as patch:
         patch.setattr("raftcluster.consensus.calls.WHEEL_SECONDS", 1e12)  # The three deadlines fall into one step.

@@ -151,7 +151,7 @@ class Member:
         entry = operations.REGULAR + operations.encode_entry(1_000 * self.index, packed)
         answers, _ = self.applier.apply((entry, self.index, 1))
         text = self.applier.failure_text
-        return [(result, text(ident, at)) for ident, results in answers for at, result in enumerate(results)]
+        return [(result, text(request_id, at)) for request_id, results in answers for at, result in enumerate(results)]
 
     def rows(self) -> dict[str, Any]:
         return {table: self.applier.overlay.scan(table, limit=10**6) for table in self.applier.table_names}
@@ -173,7 +173,9 @@ def test_bursts_give_the_same_results_messages_and_rows_as_single_calls(ids: str
         used.append(drawn[-1])
         to_id = partial(ChosenId, fingerprint=b"") if ids == "chosen" else bytes
         whole = Operation("accounts", to_id(drawn[0] if ids == "shared" else b"".join(drawn)), listed.index, burst)
-        alone = [whole._replace(id=to_id(ident), commands=[each]) for ident, each in zip(drawn, burst, strict=True)]
+        alone = [
+            whole._replace(id=to_id(request_id), commands=[each]) for request_id, each in zip(drawn, burst, strict=True)
+        ]
         packed = encode_operation(whole, may_use_columns=True)
         as_columns += packed != encode_operation(whole)
 

@@ -127,8 +127,10 @@ class Member:
 
         def submit(*_: object) -> None:
             for name, box in boxes.items():
-                command, ident = ["acquire", name, node.id, node.name, 1_000, 0], name.encode().ljust(16)
-                node.submit("lease", command, lambda *outcome, put=box.put: put(outcome), id=ident, deadline=SECONDS)
+                command, request_id = ["acquire", name, node.id, node.name, 1_000, 0], name.encode().ljust(16)
+                node.submit(
+                    "lease", command, lambda *outcome, put=box.put: put(outcome), id=request_id, deadline=SECONDS
+                )
 
         node.query("lease", submit, consistency="local")
         outcomes = [box.get() for box in boxes.values()]

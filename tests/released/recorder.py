@@ -133,8 +133,8 @@ def from_scenario(scenario: Callable[[], Entries]) -> Log:
 def _packed(machine: str, index: int, step: list[Any] | OperationOf) -> list[bytes]:
     """Return the operations of the entry that a scenario of this machine has yielded."""
     if isinstance(step, OperationOf):
-        ident = ChosenId(step.chosen_id, step.fingerprint) if step.chosen_id else index.to_bytes(8) + bytes(8)
-        return [encode_operation(Operation(step.machine, ident, index - 1 - step.entries_late, step.commands))]
+        request_id = ChosenId(step.chosen_id, step.fingerprint) if step.chosen_id else index.to_bytes(8) + bytes(8)
+        return [encode_operation(Operation(step.machine, request_id, index - 1 - step.entries_late, step.commands))]
     size = limits.OPERATION_COMMANDS
     starts = range(0, len(step), size)
     return [pack([machine, index.to_bytes(8) + n.to_bytes(8), index, step[n : n + size]]) for n in starts]

@@ -218,19 +218,19 @@ def cluster_roles() -> Entries:
 
 def quarantine_upkeep() -> Entries:
     """Yield commands about more messages than one command or one tick takes."""
-    idents = [number.to_bytes(16) for number in range(BATCH_MESSAGES + 1)]
+    message_ids = [number.to_bytes(16) for number in range(BATCH_MESSAGES + 1)]
     envelope = [b"a@example.net", "", "", False, [[b"box@example.org", "", ""]]]
     captures = [
-        ["capture", each, envelope, bytes(32), 7, "1", "", 30 * 86_400_000, "mx1", bytes(32)] for each in idents
+        ["capture", each, envelope, bytes(32), 7, "1", "", 30 * 86_400_000, "mx1", bytes(32)] for each in message_ids
     ]
     yield captures
     for changes in ({}, {"colour": 1}, {"retention": 3_599}, {"retention": 3_600}, {"retention": None}):
         yield [["settings", changes, *ORIGIN]]
-    yield [["export", each, "anna", "mx1"] for each in (idents[0], b"?" * 16)]
-    yield [["claim", idents[0], 1, "id-1", "mx1", "anna", 60_000]]
-    yield [["discard-many", chosen, *ORIGIN] for chosen in (idents, idents[:3], idents[:3], [5])]
-    yield [["evict", chosen, "mx1"] for chosen in (idents, idents[:6], [5])]
-    yield [["settings", {"when_full": "evict"}, *ORIGIN], ["evict", idents[:6], "mx1"]]
+    yield [["export", each, "anna", "mx1"] for each in (message_ids[0], b"?" * 16)]
+    yield [["claim", message_ids[0], 1, "id-1", "mx1", "anna", 60_000]]
+    yield [["discard-many", chosen, *ORIGIN] for chosen in (message_ids, message_ids[:3], message_ids[:3], [5])]
+    yield [["evict", chosen, "mx1"] for chosen in (message_ids, message_ids[:6], [5])]
+    yield [["settings", {"when_full": "evict"}, *ORIGIN], ["evict", message_ids[:6], "mx1"]]
     yield [["settings", {"messages": 1}, *ORIGIN], *captures[1:4]]
 
 
@@ -385,13 +385,13 @@ def quarantine_merging() -> Entries:
 
 def quarantine_division() -> Entries:
     """Yield the commands that a dismantled cluster still applies, and one that it refuses."""
-    first, second = idents = [number.to_bytes(16) for number in (1, 2)]
+    first, second = message_ids = [number.to_bytes(16) for number in (1, 2)]
     yield [_capture(1), _capture(2), ["claim", first, 1, "id-1", "mx1", "anna", 60_000]]
-    yield [["keep", "id-1", idents]]
+    yield [["keep", "id-1", message_ids]]
     yield OperationOf("cluster", [_dismantle()])
     yield [_capture(3), ["finish", first, 1, 1, True, "250", "anna", "mx1"]]
     yield [["keep", "id-1", each] for each in ([second, 5], [first] * (BATCH_MESSAGES + 1), [first] * BATCH_MESSAGES)]
-    yield [["keep", "id-2", idents]]
+    yield [["keep", "id-2", message_ids]]
 
 
 def quarantine_chosen_ids() -> Entries:
@@ -412,15 +412,15 @@ def quarantine_chosen_ids() -> Entries:
 
 def quarantine_fingerprints() -> Entries:
     """Yield calls with fingerprints: a refusal that passes, another call with its id, its retries, and no machine."""
-    ident, other = b"a" * 16, b"b" * 16
+    message_id, other = b"a" * 16, b"b" * 16
     node_id, node = FOUNDER[:2]
     yield []
     yield [["hand-over", node_id, node]]
-    yield OperationOf("quarantine", [_capture(1)], ident, fingerprint=b"\1same....")
+    yield OperationOf("quarantine", [_capture(1)], message_id, fingerprint=b"\1same....")
     yield [["end-hand-over", node_id, 6_000, False]]
-    yield OperationOf("quarantine", [_capture(2)], ident, fingerprint=b"\1other...")
+    yield OperationOf("quarantine", [_capture(2)], message_id, fingerprint=b"\1other...")
     for _ in range(2):
-        yield OperationOf("quarantine", [_capture(1)], ident, fingerprint=b"\1same....")
+        yield OperationOf("quarantine", [_capture(1)], message_id, fingerprint=b"\1same....")
         yield OperationOf("unknown", [None], other, fingerprint=b"\1same....")
 
 

@@ -197,6 +197,6 @@ def test_quarantined_mail_is_copied_to_a_peer_on_shutdown(two: Cluster, monkeypa
         assert node._mail.quarantine.held_mail is not None
         assert first in node._mail.quarantine.held_mail.store
         second = node._mail.quarantine.held_mail.hold(envelope, b"Subject: second\r\n\r\nbody\r\n")
-        for ident in (first, second):
-            node.quarantine.release(ident, 1)
+        for message_id in (first, second):
+            node.quarantine.release(message_id, 1)
         assert len(postfix.taken) == 2

@@ -300,7 +300,7 @@ class Checker:
                 self.violate("state machine safety", f"{process.name} applies another entry {index}")
 
     def _on_command(
-        self, index: int, machine: str, ident: bytes, command: Value, result: list[Any], stamp: int
+        self, index: int, machine: str, request_id: bytes, command: Value, result: list[Any], stamp: int
     ) -> None:
         if machine == "ledger" and result[0] == 0:
             number = command[1]
@@ -466,9 +466,9 @@ class Checker:
 
     # ---- client results
 
-    def on_client_result(self, ident: bytes, result: list[Any]) -> None:
+    def on_client_result(self, request_id: bytes, result: list[Any]) -> None:
         """Record a client's result, to be compared with the reference model at the end of the step."""
-        self._unverified.append((ident, result))
+        self._unverified.append((request_id, result))
 
     def on_not_applied(self, number: int, who: str) -> None:
         """Record that a client was told that its operation will never be applied."""
@@ -478,10 +478,12 @@ class Checker:
 
     def _verify(self) -> None:
         waiting, self._unverified = self._unverified, []
-        for ident, results in waiting:
-            known = self.reference.results.get(ident)
+        for request_id, results in waiting:
+            known = self.reference.results.get(request_id)
             if [3] not in results and known != results:
-                self.violate("exactly once", f"a client is told {results} for {ident.hex()}, the history says {known}")
+                self.violate(
+                    "exactly once", f"a client is told {results} for {request_id.hex()}, the history says {known}"
+                )
 
 
 def _rows(replica: Replica, table: str) -> dict[bytes, bytes]:

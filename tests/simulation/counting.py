@@ -44,7 +44,7 @@ class Event:
 
     def __init__(self, run: CountingRun, number: int, triplet: int, at: Process) -> None:
         self._run, self._at, self.triplet = run, at, triplet
-        self._ident = b"event%011d" % number
+        self._request_id = b"event%011d" % number
         self._command = command(run.revision, triplet.to_bytes(16, "big"), node_label(at.name), False, b"")
         self.deferred: bool | None = None
         self._first_result: bytes | None = None
@@ -55,7 +55,7 @@ class Event:
         scheduler, replica = self._run.scheduler, self._at.replica
         if replica is not None:
             self._run.asked += 1
-            operation = Operation(NAME, self._ident, replica.engine.applied, [self._command])
+            operation = Operation(NAME, self._request_id, replica.engine.applied, [self._command])
             self._at.run(lambda: replica.submit(operation, self._answer))
             self._at.wake()
         if self.deferred is None:
@@ -69,14 +69,14 @@ class Event:
         if results is None:
             return
         if results[0][0] != 0 or type(results[0][1]) is not bytes:
-            self._run.wrong.append(f"{self._ident!r} was told {results}")
+            self._run.wrong.append(f"{self._request_id!r} was told {results}")
         elif self.deferred is None:
             self._first_result = results[0][1]
             self.deferred = CheckOutcome.unpack(results[0][1]).passes == DEFERRED
             if self._run.scheduler.chance(0.1):
                 self._run.scheduler.after(self._run.scheduler.random.uniform(0.1, 3.0), self.ask)
         elif results[0][1] != self._first_result:
-            self._run.wrong.append(f"{self._ident!r} was told one thing, then another")
+            self._run.wrong.append(f"{self._request_id!r} was told one thing, then another")
 
 
 class CountingRun:

@@ -159,7 +159,7 @@ class Membership:
         """Submit a command through `process`, and call `on_result` exactly once."""
         replica = process.replica
         self._asked += 1
-        ident = self._asked.to_bytes(16, "big")
+        request_id = self._asked.to_bytes(16, "big")
         done: list[bool] = []
 
         def answer(results: list[Any] | None, _error: object) -> None:
@@ -176,7 +176,7 @@ class Membership:
                 on_result(None)
 
         if replica is not None:
-            operation = Operation("cluster", ident, replica.engine.applied, [command])
+            operation = Operation("cluster", request_id, replica.engine.applied, [command])
             process.run(lambda: replica.submit(operation, answer))
             process.wake()
         self._scheduler.after(patience, on_timeout)

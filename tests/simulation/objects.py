@@ -177,7 +177,7 @@ class ObjectWorkload(Workload):
         process = self._pick()
         if process is not None and (replica := process.replica) is not None and client.submit_index is not None:
             client.tries += 1
-            operation = Operation(client.machine, client.ident, client.submit_index, client.commands)
+            operation = Operation(client.machine, client.request_id, client.submit_index, client.commands)
             process.run(lambda: replica.submit(operation, partial(self._answered, client)))
             process.wake()
 

@@ -152,9 +152,9 @@ class Reference:
 
     def _apply_operations(self, index: int, operations: list[bytes], stamp: int) -> int:
         change, new = 0, []
-        for machine, ident, submit_index, commands, fingerprint in self._with_one_id(operations):
-            is_answered = fingerprint is not None and self._recall(ident, fingerprint, submit_index, index, stamp)
-            if is_answered or ident in self._recent:
+        for machine, request_id, submit_index, commands, fingerprint in self._with_one_id(operations):
+            is_answered = fingerprint is not None and self._recall(request_id, fingerprint, submit_index, index, stamp)
+            if is_answered or request_id in self._recent:
                 continue
             results: list[list[Any]] = []
             self._refusals.clear()
@@ -165,42 +165,42 @@ class Reference:
                 result, by = self._operation(machine, command, stamp)
                 change += by
                 results.append(result)
-                self._on_command(index, machine, ident, command, result, stamp)
+                self._on_command(index, machine, request_id, command, result, stamp)
             if submit_index >= self._floor:
-                self.results[ident] = results
+                self.results[request_id] = results
                 if fingerprint is not None:
                     later = [each for each in self._refusals if self._means_later(each)]
                     provisional = [index, stamp] if len(later) == len(commands) else []
                     method = commands[0][0] if isinstance(commands[0], list) and type(commands[0][0]) is str else ""
                     first_use = [machine, method, self._machines[machine].schema, pack(results)]
-                    self._keep_chosen(ident, [*first_use, provisional, fingerprint], stamp)
+                    self._keep_chosen(request_id, [*first_use, provisional, fingerprint], stamp)
                     if provisional:
                         continue
-            self._recent[ident] = results
-            new.append((ident, results))
+            self._recent[request_id] = results
+            new.append((request_id, results))
         for name, state_machine in self._machines.items():
             view = self._views[name]
             state_machine.tick(view, stamp)
             change += view.commit()
         due = takewhile(lambda kept: kept[0] + DAY_MS <= stamp, self._chosen_at.values())
-        for _, ident in sorted(due)[: 64 + len(new)]:
-            self._forget_chosen(ident)
+        for _, request_id in sorted(due)[: 64 + len(new)]:
+            self._forget_chosen(request_id)
         if new:
             change += self._remember(index, new)
         return change + self._views["engine"].commit()
 
-    def _recall(self, ident: bytes, fingerprint: bytes, submit_index: int, index: int, stamp: int) -> bool:
+    def _recall(self, request_id: bytes, fingerprint: bytes, submit_index: int, index: int, stamp: int) -> bool:
         """Return whether a kept result answers this use of a chosen id. If it was only provisional, forget it."""
-        kept = self._chosen.get(ident)
+        kept = self._chosen.get(request_id)
         if kept is None:
             return False
         *first_use, provisional, first_fingerprint = kept
         if not provisional or (fingerprint[0] == first_fingerprint[0] and fingerprint != first_fingerprint):
             return True
-        self._forget_chosen(ident)
-        is_in_flight = ident not in self._recent and submit_index < provisional[0]
+        self._forget_chosen(request_id)
+        is_in_flight = request_id not in self._recent and submit_index < provisional[0]
         if is_in_flight:
-            self._keep_chosen(ident, [*first_use, [index, stamp], first_fingerprint], stamp)
+            self._keep_chosen(request_id, [*first_use, [index, stamp], first_fingerprint], stamp)
         return is_in_flight
 
     def _means_later(self, error: RaftclusterError) -> bool:
@@ -208,16 +208,16 @@ class Reference:
             return True
         return self._confinement.has_consistent_results and isinstance(error, Refusal | RateExceeded | QueueFull)
 
-    def _keep_chosen(self, ident: bytes, fields: list[Any], stamp: int) -> None:
-        self._chosen[ident], self._chosen_at[ident] = fields, (stamp, ident)
+    def _keep_chosen(self, request_id: bytes, fields: list[Any], stamp: int) -> None:
+        self._chosen[request_id], self._chosen_at[request_id] = fields, (stamp, request_id)
         *first_use, provisional, fingerprint = fields
         row = pack(fields if any(fingerprint) else [*first_use, provisional] if provisional else first_use)
-        self._change_chosen({b"result/" + ident: row, b"stamp/" + stamp.to_bytes(8) + ident: b""})
+        self._change_chosen({b"result/" + request_id: row, b"stamp/" + stamp.to_bytes(8) + request_id: b""})
 
-    def _forget_chosen(self, ident: bytes) -> None:
-        del self._chosen[ident]
-        stamp, _ = self._chosen_at.pop(ident)
-        self._change_chosen({b"result/" + ident: None, b"stamp/" + stamp.to_bytes(8) + ident: None})
+    def _forget_chosen(self, request_id: bytes) -> None:
+        del self._chosen[request_id]
+        stamp, _ = self._chosen_at.pop(request_id)
+        self._change_chosen({b"result/" + request_id: None, b"stamp/" + stamp.to_bytes(8) + request_id: None})
 
     def _change_chosen(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write or delete rows, and keep the total of their sizes."""
@@ -269,13 +269,13 @@ class Reference:
     def _remember(self, index: int, new: list[tuple[bytes, list[list[Any]]]]) -> int:
         """Store an entry's results as one row, and evict the oldest rows while the ring is over capacity."""
         view = self._views["engine"]
-        rows = [(ident, len(results), pack(results)) for ident, results in new]
+        rows = [(request_id, len(results), pack(results)) for request_id, results in new]
         view.put("ring", index.to_bytes(8, "big"), pack(rows))
-        self._kept.append((index, [ident for ident, _ in new]))
+        self._kept.append((index, [request_id for request_id, _ in new]))
         while sum(map(len, self._recent.values())) > self._capacity and len(self._kept) > 1:
-            oldest, idents = self._kept.pop(0)
-            for ident in idents:
-                self._recent.pop(ident, None)
+            oldest, request_ids = self._kept.pop(0)
+            for request_id in request_ids:
+                self._recent.pop(request_id, None)
             view.delete("ring", oldest.to_bytes(8, "big"))
             self._floor = oldest + 1
             view.put("ring", b"floor", pack(self._floor))

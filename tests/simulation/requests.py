@@ -103,20 +103,20 @@ class Requests:
             recipients = [[b"r%d@example.org" % n, "", ""] for n in range(random.randint(1, 2))]
             envelope = [b"a@example.net", "", "", False, recipients]
             lifetime = random.choice((2_000, 60_000, 600_000))
-            ident = self._captured.to_bytes(16, "big")
-            return ["capture", ident, envelope, bytes(32), 1, "ref", "", lifetime, "n1", bytes(32)]
-        ident, number = random.randint(1, self._captured).to_bytes(16, "big"), random.choice((1, 1, 1, 2, 3))
+            message_id = self._captured.to_bytes(16, "big")
+            return ["capture", message_id, envelope, bytes(32), 1, "ref", "", lifetime, "n1", bytes(32)]
+        message_id, number = random.randint(1, self._captured).to_bytes(16, "big"), random.choice((1, 1, 1, 2, 3))
         if kind < 0.65 or not self._claims:
             node = f"n{random.randint(1, 3)}"
-            ident = max(1, self._captured - random.randint(0, 2)).to_bytes(16, "big")  # all want the newest
-            return ["claim", ident, number, node, f"{node}.test", "admin", random.choice((1_000, 1_500, 3_000))]
+            message_id = max(1, self._captured - random.randint(0, 2)).to_bytes(16, "big")  # all want the newest
+            return ["claim", message_id, number, node, f"{node}.test", "admin", random.choice((1_000, 1_500, 3_000))]
         if kind < 0.96:
-            ident, number, token = random.choice(self._claims[-4:])
+            message_id, number, token = random.choice(self._claims[-4:])
             delivered = random.random() < 0.4
             if not delivered:
-                self._checker.quarantine.claims.on_holder_gave_up(f"{ident.hex()}/{number}", token)
-            return ["finish", ident, number, token, delivered, "250", "admin", "n1.test"]
-        return ["discard", ident, "admin", "n1.test"]
+                self._checker.quarantine.claims.on_holder_gave_up(f"{message_id.hex()}/{number}", token)
+            return ["finish", message_id, number, token, delivered, "250", "admin", "n1.test"]
+        return ["discard", message_id, "admin", "n1.test"]
 
     def answered(self, machine: str, asked: float, command: list[Any], result: list[Any]) -> None:
         """Record the result of a command that was first sent at the true time `asked`."""
@@ -128,10 +128,10 @@ class Requests:
                 self._checker.leases.on_holder_informed(name, result[1][0], asked, term / 1000)
             case "lease", ["renew", name, token, term]:
                 self._checker.leases.on_holder_informed(name, token, asked, term / 1000)
-            case "quarantine", ["claim", ident, number, _, _, _, term]:
-                self._claims.append((ident, number, result[1][0]))
+            case "quarantine", ["claim", message_id, number, _, _, _, term]:
+                self._claims.append((message_id, number, result[1][0]))
                 self._checker.quarantine.claims.on_holder_informed(
-                    f"{ident.hex()}/{number}", result[1][0], asked, term / 1000
+                    f"{message_id.hex()}/{number}", result[1][0], asked, term / 1000
                 )
             case "notifications", ["publish", *_]:
                 self._last = max(self._last, result[1][0])

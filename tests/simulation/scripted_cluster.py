@@ -541,8 +541,8 @@ class GuardedCluster(ScriptedCluster):
             self.acknowledged[number] = error is None and results is not None and results[0][0] == 0
 
         replica = self.nodes[node]
-        ident = number.to_bytes(16, "big")
-        replica.submit(Operation("history", ident, replica.engine.applied, [[number, padding]]), done)
+        request_id = number.to_bytes(16, "big")
+        replica.submit(Operation("history", request_id, replica.engine.applied, [[number, padding]]), done)
         return number
 
     def log(self, node: str) -> list[tuple[int, int]]:

@@ -81,7 +81,7 @@ def _add_without_delay(queue: Any, item: str, state: Any, bound: int) -> Any:
 
 DEFECTS = {
     "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), NOT_LINEARIZABLE),
-    "results are forgotten": (Ring, "get", lambda self, ident: None, "several results"),
+    "results are forgotten": (Ring, "get", lambda self, request_id: None, "several results"),
     "no item comes back": (Queue, "_overdue", lambda self: iter(()), "the queue is not empty"),
     "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, NOT_LINEARIZABLE),
     "delays are ignored": (Queue, "_Queue__add", _add_without_delay, NOT_LINEARIZABLE),

@@ -21,7 +21,7 @@ def test_each_event_is_counted_once_despite_leader_crashes(seed: int) -> None:
 
 
 def test_simulation_detects_wrong_counts_when_deduplication_is_disabled(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Ring, "get", lambda self, ident: None)
+    monkeypatch.setattr(Ring, "get", lambda self, request_id: None)
     counting = CountingRun(3, 1)
     try:
         detected = counting.run().wrong

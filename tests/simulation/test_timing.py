@@ -37,7 +37,7 @@ class Check:
 
     def __init__(self, run: Simulation, key: int, at: Process) -> None:
         self._run, self._at = run, at
-        self._ident = run.scheduler.random.getrandbits(128).to_bytes(16, "big")
+        self._request_id = run.scheduler.random.getrandbits(128).to_bytes(16, "big")
         self._command = command(1, key.to_bytes(16, "big"), node_label(at.name), False, b"")
         self.called = run.scheduler.time
         self.answered = 0.0
@@ -49,7 +49,7 @@ class Check:
             return
         replica = self._at.replica
         if replica is not None:
-            operation = Operation("greylist", self._ident, replica.engine.applied, [self._command])
+            operation = Operation("greylist", self._request_id, replica.engine.applied, [self._command])
             self._at.run(lambda: replica.submit(operation, self._answer))
             self._at.wake()
         self._run.scheduler.after(ASK_AGAIN_SECONDS, self._ask)

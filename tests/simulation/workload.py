@@ -38,8 +38,8 @@ READ_BOUNDS: Final = (0.05, 0.3, 1.0, 3.0)
 class Client:
     """One operation and the client that waits for its result."""
 
-    def __init__(self, number: int, ident: bytes, machine: str, commands: list[Any]) -> None:
-        self.number, self.ident, self.machine, self.commands = number, ident, machine, commands
+    def __init__(self, number: int, request_id: bytes, machine: str, commands: list[Any]) -> None:
+        self.number, self.request_id, self.machine, self.commands = number, request_id, machine, commands
         self.submit_index: int | None = None
         self.asked = 0.0
         """When it was sent first, in true time."""
@@ -171,7 +171,7 @@ class Workload:
             if results is not None:
                 on_result()
 
-        operation = Operation(client.machine, client.ident, replica.engine.applied, client.commands)
+        operation = Operation(client.machine, client.request_id, replica.engine.applied, client.commands)
         process.run(lambda: replica.submit(operation, answer))
         process.wake()
 
@@ -181,8 +181,8 @@ class Workload:
 
     def _client(self, machine: str, commands: list[Any]) -> Client:
         number = len(self.clients)
-        ident = self._scheduler.random.getrandbits(64).to_bytes(8, "big") + number.to_bytes(8, "big")
-        client = Client(number, ident, machine, commands)
+        request_id = self._scheduler.random.getrandbits(64).to_bytes(8, "big") + number.to_bytes(8, "big")
+        client = Client(number, request_id, machine, commands)
         self.clients.append(client)
         return client
 
@@ -212,7 +212,7 @@ class Workload:
         client.tries += 1
         replica = process.replica
         submit_index = self._first_asked(client, process)
-        operation = Operation(client.machine, client.ident, submit_index, client.commands)
+        operation = Operation(client.machine, client.request_id, submit_index, client.commands)
 
         def answer(results: list[Any] | None, error: RaftclusterError | None) -> None:
             self.on_answer(process, results is not None)
@@ -229,7 +229,7 @@ class Workload:
             if process.up and process.incarnation == incarnation:
                 self.on_answer(process, False)
                 never: list[bool] = []
-                process.run(lambda: never.append(replica.outbox.give_up(client.ident, answer)))
+                process.run(lambda: never.append(replica.outbox.give_up(client.request_id, answer)))
                 if never == [True]:
                     scheduler.counts["not applied"] += 1
                     if not client.maybe_sent and not must_retry and scheduler.chance(0.5):
@@ -268,7 +268,7 @@ class Workload:
     def _answered(self, client: Client, results: list[Any] | None, error: RaftclusterError | None) -> None:
         if results is None:
             return  # `on_timeout` retries.
-        self._checker.on_client_result(client.ident, results)
+        self._checker.on_client_result(client.request_id, results)
         self.open.pop(client.number, None)
         if client.results is not None:
             if client.results != results and UNKNOWN not in client.results + results:
@@ -380,7 +380,7 @@ class BatchWorkload(Workload):
     def _client(self, machine: str, commands: list[Any]) -> Client:
         client = super()._client(machine, commands)
         if machine == "ledger":
-            client.ident = ChosenId(client.ident, b"\1" + client.number.to_bytes(8))
+            client.request_id = ChosenId(client.request_id, b"\1" + client.number.to_bytes(8))
         return client
 
     def begin(self) -> None:
@@ -410,7 +410,7 @@ class BatchWorkload(Workload):
         ]
         repeated = [scheduler.random.choice(earlier)] if earlier and scheduler.chance(0.5) else []
         clients = scheduler.random.sample(clients + repeated, len(clients + repeated))
-        ids = [client.ident for client in clients]
+        ids = [client.request_id for client in clients]
         if process is None or (replica := process.replica) is None or not replica.can_share(ids):
             for client in clients:
                 client.maybe_sent |= client.submit_index is not None

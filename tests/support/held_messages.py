@@ -39,12 +39,12 @@ class MemoryQuarantine:
         envelope = Envelope(sender, smtputf8=True)
         for recipient in recipients:
             envelope.rcpt(recipient)
-        ident = more.pop("id", None) or self.quarantine.new_id()
-        reference = f"file/{ident}"
+        message_id = more.pop("id", None) or self.quarantine.new_id()
+        reference = f"file/{message_id}"
         self.files[reference] = message
         digest = hashlib.sha256(message).digest()
         return self.quarantine.capture(
-            envelope, digest=digest, size=len(message), reference=reference, id=ident, **more
+            envelope, digest=digest, size=len(message), reference=reference, id=message_id, **more
         )
 
     def pages(self, **terms: Any) -> list[SearchPage]:

@@ -31,8 +31,8 @@ def hold(node: Node, content: bytes) -> str:
     return node._mail.quarantine.held_mail.hold(envelope, content)
 
 
-def file_of(node: Node, ident: str) -> Path:
-    return node._directory.path / "quarantine" / ident
+def file_of(node: Node, message_id: str) -> Path:
+    return node._directory.path / "quarantine" / message_id
 
 
 def restore(directory: Path, file: Path) -> str:

@@ -23,13 +23,13 @@ class RecentRequests:
 
     def admit(self) -> bool:
         """Record the call that this thread is executing. Return False if it is a retry of one already admitted."""
-        ident = upcoming_id()
-        if ident is None:
+        request_id = upcoming_id()
+        if request_id is None:
             return True
         with self._lock:
-            if ident in self._ids:
+            if request_id in self._ids:
                 return False
-            self._ids[ident] = None
+            self._ids[request_id] = None
             if len(self._ids) > RECENT_REQUESTS:
                 self._ids.popitem(last=False)
         return True

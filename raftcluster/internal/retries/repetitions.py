@@ -18,14 +18,14 @@ from raftcluster.internal.retries.request_ids import upcoming_id
 class _KeepsResults(Protocol):
     """A host that can look up stored results. A node's `Runtime` can; an application's own `Host` need not."""
 
-    def has_result(self, ident: bytes) -> bool: ...
+    def has_result(self, request_id: bytes) -> bool: ...
 
 
-def is_repetition(host: Host, ident: bytes | None = None) -> bool:
-    """Return True if a command with the request id `ident` would be answered without being executed.
+def is_repetition(host: Host, request_id: bytes | None = None) -> bool:
+    """Return True if a command with the request id `request_id` would be answered without being executed.
 
-    `ident` defaults to the id of the next command. Returns False if there is no id, or if `host` cannot look up
+    `request_id` defaults to the id of the next command. Returns False if there is no id, or if `host` cannot look up
     results.
     """
-    ident = ident or upcoming_id()
-    return ident is not None and isinstance(host, _KeepsResults) and host.has_result(ident)
+    request_id = request_id or upcoming_id()
+    return request_id is not None and isinstance(host, _KeepsResults) and host.has_result(request_id)

@@ -47,8 +47,8 @@ class _Ids:
             return None
         number = next(self._numbers)
         self._drawn = number
-        ident = self._id_at(number)
-        return ChosenId(ident, fingerprint(call, form)) if self.is_user_block and call is not None else ident
+        drawn_id = self._id_at(number)
+        return ChosenId(drawn_id, fingerprint(call, form)) if self.is_user_block and call is not None else drawn_id
 
     def upcoming(self) -> bytes | None:
         return self._id_at(self._drawn + 1) if self._is_usable() else None
@@ -104,13 +104,13 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
         yield
 
 
-def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
-    """Return a context manager in which all commands get request ids derived from `ident`.
+def ids_within(call_id: bytes | None, name: str) -> AbstractContextManager[None]:
+    """Return a context manager in which all commands get request ids derived from `call_id`.
 
-    `ident` is the request id of an API call that may propose several commands, and `name` is the name of that call. The
-    first command gets `ident` itself.
+    `call_id` is the request id of an API call that may propose several commands, and `name` is the name of that call.
+    The first command gets `call_id` itself.
     """
-    return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
+    return _drawing_from(None if call_id is None else _Ids(partial(_derive, call_id, name)))
 
 
 def run_repetition[T](first_index: int | None, work: Callable[[], T]) -> T:
@@ -156,16 +156,16 @@ def draws_one_id[F: Callable[..., Any]](method: F, api: Callable[..., Any] | Non
     """
     name = method.__name__
 
-    def with_ids(ident: bytes | None, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        with ids_within(ident, name):
+    def with_ids(call_id: bytes | None, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        with ids_within(call_id, name):
             return method(*arguments, **named)
 
     @wraps(method)
     def blocking(*arguments: Any, **named: Any) -> Any:
         if _ids.get() is None:
             return method(*arguments, **named)
-        ident = method_id(api or method, arguments[1:], named)
-        return copy_context().run(with_ids, ident, arguments, named)  # No interrupt can leave the inner ids active.
+        call_id = method_id(api or method, arguments[1:], named)
+        return copy_context().run(with_ids, call_id, arguments, named)  # No interrupt can leave the inner ids active.
 
     @wraps(method)
     async def awaited(*arguments: Any, **named: Any) -> Any:

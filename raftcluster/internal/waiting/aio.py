@@ -55,7 +55,7 @@ def twin[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concatenat
     async def awaited(self: S, /, *arguments: P.args, **named: P.kwargs) -> T:
         refuse_waiting()  # Check here: the call's thread would not know that a command or read is waiting.
         # The id is drawn here, because the thread may outlive the task's `once` block.
-        ident = method_id(call, arguments, named) if is_drawing(call) else None
+        call_id = method_id(call, arguments, named) if is_drawing(call) else None
         given = {**defaults, **named}
         deadline = given.get("deadline")
         if not isinstance(deadline, int | float) or math.isnan(deadline):
@@ -67,7 +67,7 @@ def twin[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concatenat
 
         def run(left: float) -> T:
             shorten_deadline(left)
-            with ids_within(ident, "twin") if ident else nullcontext():
+            with ids_within(call_id, "twin") if call_id else nullcontext():
                 return call(self, *arguments, **named)
 
         kind = id(self), call, given.get("consistency") == "local"
@@ -77,7 +77,7 @@ def twin[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concatenat
             left = await slots.acquire(deadline)
             shorten_deadline(left)
             try:
-                with ids_within(ident, call.__name__) if ident else nullcontext():
+                with ids_within(call_id, call.__name__) if call_id else nullcontext():
                     result: T = await steps(self, *arguments, **named)
             except BaseException as error:
                 slots.release(error)

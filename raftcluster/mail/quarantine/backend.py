@@ -15,7 +15,7 @@ from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.internal.waiting import steps
 from raftcluster.mail.quarantine.attachment import Attachment, Deliver, OpenMessage
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.ids import make_id, to_ident
+from raftcluster.mail.quarantine.ids import make_id, parse_id
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage
 from raftcluster.mail.quarantine.messages import to_reason
 from raftcluster.mail.quarantine.proposals import propose
@@ -94,10 +94,10 @@ class QuarantineBackend:
         deadline: float,
     ) -> str:
         """Seal the record of a message and commit it, as `Quarantine.capture` does. Return its id."""
-        ident = await steps.call(self.new_id) if id is None else id
+        message_id = await steps.call(self.new_id) if id is None else id
         reason = to_reason(reason)
         about = (digest, size, reference, reason, _stored_lifetime(lifetime), self.host.name)
-        content = Content(to_ident(ident), envelope.values(), *about)
+        content = Content(parse_id(message_id), envelope.values(), *about)
         check_utf8(reference=reference)
         content.check()
         seal = content.seal(self.attachment.keys[0])
@@ -108,17 +108,17 @@ class QuarantineBackend:
         except QuarantineFull as error:
             error.remedy = cluster_remedy(await steps.query(self.host, NAME, lambda tables, _: read_settings(tables)))
             raise
-        return ident
+        return message_id
 
     def search(self, terms: Terms, cursor: str, limit: int, consistency: Consistency) -> SearchPage:
         """Return a page of the matching messages, newest first. The times in `terms` are cluster time."""
         search = Search(self.host, self.open_here(), self.index, terms)
-        return search.page(to_ident(cursor) if cursor else END, limit, consistency)
+        return search.page(parse_id(cursor) if cursor else END, limit, consistency)
 
     def search_forward(self, terms: Terms, cursor: str) -> SearchPage:
         """Return a page of the matching messages in this node's tables, oldest first."""
         search = Search(self.host, self.open_here(), self.index, self.in_cluster_time(terms))
-        return search.page_forward(to_ident(cursor) if cursor else b"", STATE_ROWS)
+        return search.page_forward(parse_id(cursor) if cursor else b"", STATE_ROWS)
 
     def in_cluster_time(self, terms: Terms) -> Terms:
         """Return a caller's search terms with `since` made comparable with capture times."""

@@ -200,4 +200,4 @@ def _read_batch(after: bytes, tables: ReadTables, now: int) -> list[HeldMessage]
 
 
 def _read_claimed(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[bytes]:
-    return [ident for ident in ids if machine.is_being_released(tables, now, ident)]
+    return [message_id for message_id in ids if machine.is_being_released(tables, now, message_id)]

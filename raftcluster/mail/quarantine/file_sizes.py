@@ -35,37 +35,37 @@ class FileSizes:
         self.total = 0
         """The sum of all sizes."""
 
-    def get(self, ident: str) -> int | None:
+    def get(self, message_id: str) -> int | None:
         """Return the size of a file, or None if there is no such file."""
-        rows = self._groups[group_of(ident)]
-        offset = find_aligned(rows, _key(ident), _ROW.size)
+        rows = self._groups[group_of(message_id)]
+        offset = find_aligned(rows, _key(message_id), _ROW.size)
         return _ROW.unpack_from(rows, offset)[1] if offset >= 0 else None
 
     def find(self, fingerprint: str) -> str | None:
         """Return an id that ends with `fingerprint`, or None."""
         rows = self._groups[group_of(fingerprint)]
         offset = find_aligned(rows, bytes.fromhex(fingerprint), _ROW.size)
-        return _ident(_ROW.unpack_from(rows, offset)[0]) if offset >= 0 else None
+        return _message_id(_ROW.unpack_from(rows, offset)[0]) if offset >= 0 else None
 
-    def add(self, ident: str, size: int) -> None:
+    def add(self, message_id: str, size: int) -> None:
         """Add a file, which must not be in the index yet."""
-        group = group_of(ident)
-        self._groups[group] += _ROW.pack(_key(ident), size)
-        self._checksums[group] ^= _checksum(ident)
+        group = group_of(message_id)
+        self._groups[group] += _ROW.pack(_key(message_id), size)
+        self._checksums[group] ^= _checksum(message_id)
         self.total += size
 
-    def remove(self, ident: str) -> None:
+    def remove(self, message_id: str) -> None:
         """Remove a file from the index, if present."""
-        group = group_of(ident)
+        group = group_of(message_id)
         rows = self._groups[group]
-        if (offset := find_aligned(rows, _key(ident), _ROW.size)) >= 0:
-            self._checksums[group] ^= _checksum(ident)
+        if (offset := find_aligned(rows, _key(message_id), _ROW.size)) >= 0:
+            self._checksums[group] ^= _checksum(message_id)
             self.total -= _ROW.unpack_from(rows, offset)[1]
             del rows[offset : offset + _ROW.size]
 
     def ids(self, group: int) -> list[str]:
         """Return the ids in a group."""
-        return [_ident(key) for key, _ in _ROW.iter_unpack(bytes(self._groups[group]))]
+        return [_message_id(key) for key, _ in _ROW.iter_unpack(bytes(self._groups[group]))]
 
     def count_in(self, group: int) -> int:
         """Return the number of files in a group."""
@@ -76,9 +76,9 @@ class FileSizes:
         return b"".join(map(_CHECKSUM.pack, self._checksums))
 
 
-def group_of(ident: str) -> int:
+def group_of(message_id: str) -> int:
     """Return the number of the group to which an id or a fingerprint belongs."""
-    return int(ident[-3:], 16)
+    return int(message_id[-3:], 16)
 
 
 def equal_groups(ours: bytes, theirs: bytes) -> Iterator[int]:
@@ -87,14 +87,14 @@ def equal_groups(ours: bytes, theirs: bytes) -> Iterator[int]:
     return (group for group, (one, other) in enumerate(pairs) if one == other)
 
 
-def _checksum(ident: str) -> int:
-    return int(ident[:16], 16) ^ int(ident[16:], 16)
+def _checksum(message_id: str) -> int:
+    return int(message_id[:16], 16) ^ int(message_id[16:], 16)
 
 
-def _key(ident: str) -> bytes:
-    return bytes.fromhex(ident[-FINGERPRINT_DIGITS:] + ident[:-FINGERPRINT_DIGITS])
+def _key(message_id: str) -> bytes:
+    return bytes.fromhex(message_id[-FINGERPRINT_DIGITS:] + message_id[:-FINGERPRINT_DIGITS])
 
 
-def _ident(key: bytes) -> str:
+def _message_id(key: bytes) -> str:
     digits = key.hex()
     return digits[FINGERPRINT_DIGITS:] + digits[:FINGERPRINT_DIGITS]

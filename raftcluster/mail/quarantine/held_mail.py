@@ -167,22 +167,22 @@ class HeldMail:
         digest = hashlib.sha256(message).digest()
         headers = read_headers(bytes(message[:QUARANTINE_HEADER_BYTES]), "subject", "message-id", "received")
         first = {name.lower(): value for name, value in reversed(headers)}
-        with self._stored(envelope, digest, message, _step_seconds(end)) as ident:
+        with self._stored(envelope, digest, message, _step_seconds(end)) as held_id:
             try:
                 # A capture under this node's former name would be a different command.
-                self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(ident)))
+                self._host.query(NAME, lambda tables, now: read_message(tables, now, bytes.fromhex(held_id)))
                 is_retry = True
             except UnknownMessage:
                 is_retry = False
                 recorded = to_recorded(reason, first.get("subject", ""))
                 lifetime = self._host.query(NAME, _read_lifetime)
                 self._quarantine.capture(
-                    envelope, digest, len(message), ident, recorded, lifetime, ident, _step_seconds(end)
+                    envelope, digest, len(message), held_id, recorded, lifetime, held_id, _step_seconds(end)
                 )
-        self.second_copy.make(NewMessage(ident, digest, message, is_retry), end)
-        self.unacknowledged.acknowledge(ident)
-        self._report(ident, envelope, first, client)
-        return ident
+        self.second_copy.make(NewMessage(held_id, digest, message, is_retry), end)
+        self.unacknowledged.acknowledge(held_id)
+        self._report(held_id, envelope, first, client)
+        return held_id
 
     def probe(self) -> None:
         """Test the disk and the cluster access that `hold` needs, without holding a message.
@@ -270,13 +270,13 @@ class HeldMail:
         fingerprint = hashlib.sha256(codec.pack([sender, sorted(recipients), digest])).hexdigest()[:FINGERPRINT_DIGITS]
         with ExitStack() as protection:
             with self._naming.of(fingerprint):  # A retry can overtake the first attempt.
-                ident = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
-                protection.enter_context(self.copies.capturing(ident))
-                with self.room.reserved(0 if ident in self.store else len(message), seconds):
-                    self.unacknowledged.put(ident, message)
-            yield ident
+                held_id = self.store.find(fingerprint) or self._quarantine.new_id()[:-FINGERPRINT_DIGITS] + fingerprint
+                protection.enter_context(self.copies.capturing(held_id))
+                with self.room.reserved(0 if held_id in self.store else len(message), seconds):
+                    self.unacknowledged.put(held_id, message)
+            yield held_id
 
-    def _report(self, ident: str, envelope: Envelope, headers: dict[str, str], client: str | None) -> None:
+    def _report(self, held_id: str, envelope: Envelope, headers: dict[str, str], client: str | None) -> None:
         source, helo, name = "product", "", ""
         if client is None:
             source = "lmtp"
@@ -291,15 +291,15 @@ class HeldMail:
                 helo=helo,
                 sender=envelope.sender,
                 recipient=recipient.address,
-                reason=ident,
+                reason=held_id,
                 message_id=headers.get("message-id", ""),
                 subject=headers.get("subject", ""),
                 source=source,
             )
         if helo == HELO and sockets.is_local(client):
             self._loop = (
-                f"a released message came back and is held again as {ident}: "
-                f"turn off the mail server's filters at {sockets.text(self._release)}, then release {ident}"
+                f"a released message came back and is held again as {held_id}: "
+                f"turn off the mail server's filters at {sockets.text(self._release)}, then release {held_id}"
             )
 
     def _connect(self) -> smtplib.SMTP:

@@ -31,10 +31,10 @@ class IdSet:
     def __len__(self) -> int:
         return self._length
 
-    def __contains__(self, ident: str) -> bool:
+    def __contains__(self, message_id: str) -> bool:
         with self._lock:
-            page = self._pages[bisect_right(self._starts, ident) - 1]
-        return find_aligned(page, bytes.fromhex(ident), ID_BYTES) >= 0
+            page = self._pages[bisect_right(self._starts, message_id) - 1]
+        return find_aligned(page, bytes.fromhex(message_id), ID_BYTES) >= 0
 
     def add(self, ids: Iterable[str]) -> None:
         """Add `ids` to the set."""
@@ -48,27 +48,31 @@ class IdSet:
     def among(self, ids: Iterable[str]) -> list[str]:
         """Return the subset of `ids` that is in the set, in ascending order."""
         with self._lock:
-            return [ident for at, part in self._parts(ids) for ident in sorted({*part} & {*_unpack(self._pages[at])})]
+            return [
+                message_id
+                for at, part in self._parts(ids)
+                for message_id in sorted({*part} & {*_unpack(self._pages[at])})
+            ]
 
-    def after(self, ident: str, count: int) -> list[str]:
-        """Return the `count` lowest ids above `ident`, in ascending order. The empty string sorts before all ids."""
+    def after(self, message_id: str, count: int) -> list[str]:
+        """Return the `count` lowest ids above `message_id`, ascending. The empty string sorts before all ids."""
         found: list[str] = []
         with self._lock:
-            at = bisect_right(self._starts, ident) - 1
+            at = bisect_right(self._starts, message_id) - 1
             while at < len(self._pages) and len(found) < count:
                 ids = _unpack(self._pages[at])
-                found += ids[bisect_right(ids, ident) :]
+                found += ids[bisect_right(ids, message_id) :]
                 at += 1
         return found[:count]
 
-    def before(self, ident: str, count: int) -> list[str]:
-        """Return the `count` highest ids below `ident`, in descending order."""
+    def before(self, message_id: str, count: int) -> list[str]:
+        """Return the `count` highest ids below `message_id`, in descending order."""
         found: list[str] = []
         with self._lock:
-            at = bisect_right(self._starts, ident) - 1
+            at = bisect_right(self._starts, message_id) - 1
             while at >= 0 and len(found) < count:
                 ids = _unpack(self._pages[at])
-                found += reversed(ids[: bisect_left(ids, ident)])
+                found += reversed(ids[: bisect_left(ids, message_id)])
                 at -= 1
         return found[:count]
 

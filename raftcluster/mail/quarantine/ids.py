@@ -21,22 +21,22 @@ def make_id(milliseconds: int) -> str:
     return (milliseconds.to_bytes(TIME_BYTES, "big") + os.urandom(ID_BYTES - TIME_BYTES)).hex()
 
 
-def to_ident(id: str) -> bytes:
+def parse_id(id: str) -> bytes:
     """Convert an id to the bytes used in tables and commands. Raises `Rejected` if it is malformed."""
     try:
-        ident = bytes.fromhex(id)
+        message_id = bytes.fromhex(id)
     except TypeError, ValueError:
-        ident = b""
-    if len(ident) != ID_BYTES:
+        message_id = b""
+    if len(message_id) != ID_BYTES:
         raise Rejected(
             f"{id!r:.80} is not a message id", subject="id", remedy=f"{2 * ID_BYTES} hexadecimal digits, see `list`"
         )
-    return ident
+    return message_id
 
 
-def time_of(ident: str) -> int:
+def time_of(message_id: str) -> int:
     """Return the timestamp of an id, in milliseconds of cluster time."""
-    return int(ident[: 2 * TIME_BYTES], 16)
+    return int(message_id[: 2 * TIME_BYTES], 16)
 
 
 def id_at(milliseconds: int) -> str:

@@ -168,9 +168,9 @@ class LmtpConnection(LMTP):
             return _deferral(self._deferrals, "452 4.3.1", "the messages that are arriving at once are too large")
         try:
             async with self._intake.memory_for(message):
-                ident = await self.loop.run_in_executor(self._threads, self._load_and_hold, message)
+                message_id = await self.loop.run_in_executor(self._threads, self._load_and_hold, message)
             self._job.note_success()
-            return f"250 2.0.0 held as {ident}"
+            return f"250 2.0.0 held as {message_id}"
         except Exception as error:  # noqa: BLE001 - aiosmtpd would leave the transaction open, and refuse the next one.
             return await self.handle_exception(error)
 

@@ -318,39 +318,39 @@ class QuarantineMachine(GatedMachine):
                 if has_safe_defaults():
                     self._check_not_leaving(tables, time, content.node)
                 return _capture(tables, time, content, seal)
-            case ["claim", ident, number, node_id, node, author, milliseconds]:
+            case ["claim", message_id, number, node_id, node, author, milliseconds]:
                 check_text("node", node_id, core_limits.NAME_BYTES)
                 _check_origin(node=node, author=author)
                 check_claim(milliseconds)
                 claim = Release(number, "claimed", 0, node_id, node, author, time, time + milliseconds)
-                return _claim(tables, read_message(tables, time, ident), claim)
-            case ["claim-again", ident, number, node_id, node, author, milliseconds, int(last_token)]:
+                return _claim(tables, read_message(tables, time, message_id), claim)
+            case ["claim-again", message_id, number, node_id, node, author, milliseconds, int(last_token)]:
                 check_text("node", node_id, core_limits.NAME_BYTES)
                 _check_origin(node=node, author=author)
                 check_claim(milliseconds)
                 claim = Release(number, "claimed", 0, node_id, node, author, time, time + milliseconds)
-                _reopen(tables, read_message(tables, time, ident), claim, last_token)
-                return _claim(tables, read_message(tables, time, ident), claim)
-            case ["export", ident, author, node]:
+                _reopen(tables, read_message(tables, time, message_id), claim, last_token)
+                return _claim(tables, read_message(tables, time, message_id), claim)
+            case ["export", message_id, author, node]:
                 _check_origin(author=author, node=node)
-                read_message(tables, time, ident)
-                _record_act(tables, ("exported", ident, 0, b"", author, node, time, 0, ""))
+                read_message(tables, time, message_id)
+                _record_act(tables, ("exported", message_id, 0, b"", author, node, time, 0, ""))
                 return None
-            case ["finish", ident, number, token, bool(delivered), detail, author, node]:
+            case ["finish", message_id, number, token, bool(delivered), detail, author, node]:
                 check_text("detail", detail, limits.QUARANTINE_REASON_BYTES)
                 _check_origin(author=author, node=node)
-                message = read_message(tables, time, ident)
+                message = read_message(tables, time, message_id)
                 return _finish(tables, message, number, token, delivered, (author, node, time, detail))
-            case ["discard", ident, author, node]:
+            case ["discard", message_id, author, node]:
                 _check_origin(author=author, node=node)
-                return _discard(tables, time, ident, author, node)
-            case ["discard-many", list(idents), author, node, reason]:
+                return _discard(tables, time, message_id, author, node)
+            case ["discard-many", list(message_ids), author, node, reason]:
                 _check_origin(author=author, node=node)
                 check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
-                return _discard_many(tables, idents, (author, node, time, reason))
-            case ["evict", list(idents), node]:
+                return _discard_many(tables, message_ids, (author, node, time, reason))
+            case ["evict", list(message_ids), node]:
                 _check_origin(node=node)
-                return _evict_for_host(tables, time, idents, node)
+                return _evict_for_host(tables, time, message_ids, node)
             case ["settings", changes, author, node, reason]:
                 _check_origin(author=author, node=node)
                 check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
@@ -363,9 +363,9 @@ class QuarantineMachine(GatedMachine):
             case ["end-hand-over", node_id, since, bool(is_complete)]:
                 _end_hand_over(tables, time, node_id, since, is_complete)
                 return None
-            case ["keep", node_id, list(idents)] if self.gate.is_dismantled():
+            case ["keep", node_id, list(message_ids)] if self.gate.is_dismantled():
                 _check_origin(node_id=node_id)
-                _keep(tables, node_id, idents)
+                _keep(tables, node_id, message_ids)
                 return None
             case ["merge", list(copies), node]:
                 _check_origin(node=node)
@@ -453,29 +453,29 @@ def check_claim(milliseconds: Value) -> None:
         raise Rejected(f"a claim lasts 1000 to {most} ms, not {milliseconds!a:.40}", subject="claim")
 
 
-def read_message(tables: ReadTables, time: int, ident: Value) -> HeldMessage:
+def read_message(tables: ReadTables, time: int, message_id: Value) -> HeldMessage:
     """Return the message with this id. Raises `UnknownMessage`."""
-    check_bytes("id", ident, ID_BYTES)
-    row = tables.get(STATES, ident)
-    if row is not None and time < (message := _message(tables, ident, row)).expires:
+    check_bytes("id", message_id, ID_BYTES)
+    row = tables.get(STATES, message_id)
+    if row is not None and time < (message := _message(tables, message_id, row)).expires:
         return message
     raise UnknownMessage(
-        f"the quarantine holds no message {ident.hex()}",
-        subject=ident.hex(),
+        f"the quarantine holds no message {message_id.hex()}",
+        subject=message_id.hex(),
         remedy="it may have expired: see `raftcluster quarantine list`",
     )
 
 
 def read_release(tables: ReadTables, message: HeldMessage, number: Value) -> Release:
     """Return the release to the recipient with this number. Raises `NoSuchRecipient`."""
-    ident, most = message.content.id, len(message.content.envelope[-1])
+    message_id, most = message.content.id, len(message.content.envelope[-1])
     if type(number) is not int or not 1 <= number <= most:
         raise NoSuchRecipient(
             f"the message has recipients 1 to {most}, not {number!a:.40}",
-            subject=ident.hex(),
+            subject=message_id.hex(),
             remedy="see `raftcluster quarantine show`",
         )
-    row = tables.get(RELEASES, ident + _RECIPIENT.pack(number))
+    row = tables.get(RELEASES, message_id + _RECIPIENT.pack(number))
     return Release(number) if row is None else Release(number, *codec.unpack(row))
 
 
@@ -494,11 +494,11 @@ def read_page(tables: ReadTables, time: int, after: bytes, limit: int, most: int
     """
     found: list[HeldMessage] = []
     size = 0
-    for ident, row in tables.scan(STATES, after + b"\0" if after else b"", limit=limit):
-        message = _message(tables, ident, row)
+    for message_id, row in tables.scan(STATES, after + b"\0" if after else b"", limit=limit):
+        message = _message(tables, message_id, row)
         if found and size + message.bytes > most:
             return found, after
-        after, size = ident, size + message.bytes
+        after, size = message_id, size + message.bytes
         if time < message.expires:
             found.append(message)
     return found, after if tables.scan(STATES, after + b"\0", limit=1) else b""
@@ -511,18 +511,18 @@ def read_acts(tables: ReadTables, after: int, limit: int) -> list[QuarantineAct]
 
 def check_claimable(message: HeldMessage, release: Release, time: int) -> None:
     """Raise `AlreadyDelivered` if the recipient has the message, or `Claimed` if a claim is still valid."""
-    ident, number = message.content.id, release.number
+    message_id, number = message.content.id, release.number
     if release.state == "delivered":
         raise AlreadyDelivered(
             f"recipient {number} has it: released by {release.author or 'somebody'} at {release.node}",
-            subject=ident.hex(),
+            subject=message_id.hex(),
             remedy="nothing is left to be done",
         )
     if release.state == "claimed" and time < release.until:
         raise Claimed(
             f"recipient {number} is claimed by {release.node} until {release.until} ms of cluster time, "
             f"for {(release.until - time + 999) // 1000} s yet",
-            subject=ident.hex(),
+            subject=message_id.hex(),
             remedy="wait for its outcome",
         )
 
@@ -535,18 +535,18 @@ def read_usage(tables: ReadTables) -> tuple[int, int]:
 def read_evictable(tables: ReadTables, time: int) -> list[HeldMessage]:
     """Return one batch of the oldest messages, excluding those that are being released."""
     rows = tables.scan(STATES, limit=BATCH_MESSAGES)
-    return [_message(tables, ident, row) for ident, row in rows if _claimed_until(tables, ident) <= time]
+    return [_message(tables, message_id, row) for message_id, row in rows if _claimed_until(tables, message_id) <= time]
 
 
 def read_batch(tables: ReadTables, after: bytes) -> list[HeldMessage]:
     """Return one batch of the messages after the id `after`, including expired ones that are not removed yet."""
     rows = tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)
-    return [_message(tables, ident, row) for ident, row in rows]
+    return [_message(tables, message_id, row) for message_id, row in rows]
 
 
-def is_being_released(tables: ReadTables, time: int, ident: bytes) -> bool:
+def is_being_released(tables: ReadTables, time: int, message_id: bytes) -> bool:
     """Return True if a recipient of the message has a valid claim without an outcome."""
-    return time < _claimed_until(tables, ident)
+    return time < _claimed_until(tables, message_id)
 
 
 def read_hand_over(tables: ReadTables) -> HandOver | None:
@@ -555,14 +555,14 @@ def read_hand_over(tables: ReadTables) -> HandOver | None:
     return None if row is None else HandOver(*codec.unpack(row))
 
 
-def read_keeper(tables: ReadTables, ident: bytes) -> str:
+def read_keeper(tables: ReadTables, message_id: bytes) -> str:
     """Return the id of the node that keeps the message after the cluster's end, or "" if no node has claimed it."""
-    return (tables.get(STATE, _KEEPER + ident) or b"").decode()
+    return (tables.get(STATE, _KEEPER + message_id) or b"").decode()
 
 
-def remove_silently(tables: Tables, ident: bytes) -> None:
+def remove_silently(tables: Tables, message_id: bytes) -> None:
     """Remove a message that lives on in another cluster. An audit entry would say that it has been dealt with."""
-    _remove(tables, ident)
+    _remove(tables, message_id)
 
 
 def forget_division(tables: Tables) -> None:
@@ -587,18 +587,18 @@ def _end_hand_over(tables: Tables, time: int, node_id: Value, since: Value, is_c
         tables.delete(STATE, _HAND_OVER)
 
 
-def _keep(tables: Tables, node_id: str, idents: Sequence[Value]) -> None:
-    if len(idents) > BATCH_MESSAGES:
-        raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(idents)}", subject="ids")
-    for ident in idents:
-        check_bytes("id", ident, ID_BYTES)
-        if not read_keeper(tables, ident):
-            tables.put(STATE, _KEEPER + ident, node_id.encode())
+def _keep(tables: Tables, node_id: str, message_ids: Sequence[Value]) -> None:
+    if len(message_ids) > BATCH_MESSAGES:
+        raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(message_ids)}", subject="ids")
+    for message_id in message_ids:
+        check_bytes("id", message_id, ID_BYTES)
+        if not read_keeper(tables, message_id):
+            tables.put(STATE, _KEEPER + message_id, node_id.encode())
 
 
-def _claimed_until(tables: ReadTables, ident: bytes) -> int:
+def _claimed_until(tables: ReadTables, message_id: bytes) -> int:
     """Return the latest expiry of a message's claims that have no outcome yet, or 0 if there are none."""
-    releases = (Release(0, *codec.unpack(row)) for _, row in _release_rows(tables, ident))
+    releases = (Release(0, *codec.unpack(row)) for _, row in _release_rows(tables, message_id))
     return max((each.until for each in releases if each.state == "claimed"), default=0)
 
 
@@ -608,12 +608,14 @@ def _check_origin(**names: Value) -> None:
 
 
 def _capture(tables: Tables, time: int, content: Content, seal: bytes) -> list[Value]:
-    ident, packed = content.id, codec.pack([*content[1:], seal])
-    row = tables.get(STATES, ident)
+    message_id, packed = content.id, codec.pack([*content[1:], seal])
+    row = tables.get(STATES, message_id)
     if row is not None:
         captured, expires, _, _ = codec.unpack(row)
-        if tables.get(MESSAGES, ident) != packed or time >= expires:
-            raise Rejected(f"{ident.hex()} is another message", subject=ident.hex(), remedy="ids are made by capture")
+        if tables.get(MESSAGES, message_id) != packed or time >= expires:
+            raise Rejected(
+                f"{message_id.hex()} is another message", subject=message_id.hex(), remedy="ids are made by capture"
+            )
         return [captured, expires]
     settings = read_settings(tables)
     has_room = _make_room(tables, time, settings, len(packed), content.node)
@@ -625,15 +627,15 @@ def _capture(tables: Tables, time: int, content: Content, seal: bytes) -> list[V
             remedy="discard some, or keep them for a shorter time",
         )
     expires = time + _lifetime(content, settings)
-    _insert(tables, ident, packed, time, expires)
+    _insert(tables, message_id, packed, time, expires)
     return [time, expires]
 
 
-def _insert(tables: Tables, ident: bytes, packed: bytes, captured: int, expires: int) -> None:
+def _insert(tables: Tables, message_id: bytes, packed: bytes, captured: int, expires: int) -> None:
     count, size = read_usage(tables)
-    tables.put(MESSAGES, ident, packed)
-    tables.put(STATES, ident, codec.pack([captured, expires, 0, len(packed)]))
-    tables.put(EXPIRIES, NUMBER.pack(expires) + ident, b"")
+    tables.put(MESSAGES, message_id, packed)
+    tables.put(STATES, message_id, codec.pack([captured, expires, 0, len(packed)]))
+    tables.put(EXPIRIES, NUMBER.pack(expires) + message_id, b"")
     put_number(tables, _COUNT, count + 1)
     put_number(tables, _BYTES, size + len(packed))
 
@@ -687,18 +689,18 @@ def _checked_copy(values: Value) -> RecordCopy:
 
 def _merge_state(tables: Tables, message: HeldMessage, expires: int, releases: Sequence[Release]) -> None:
     """Give a message the later expiry, and the outcomes of another cluster's releases. A delivery always wins."""
-    ident = message.content.id
+    message_id = message.content.id
     delivered = message.delivered
     for theirs in releases:
         ours = read_release(tables, message, theirs.number)
         if ours.state == "held" or (theirs.state == "delivered" != ours.state):
             # Tokens count only in the cluster that has issued them.
             merged = theirs._replace(token=ours.token, until=0, delivered_by=0)
-            tables.put(RELEASES, ident + _RECIPIENT.pack(merged.number), codec.pack(list(merged[1:])))
+            tables.put(RELEASES, message_id + _RECIPIENT.pack(merged.number), codec.pack(list(merged[1:])))
             delivered += merged.state == "delivered"
     if expires > message.expires:
-        tables.delete(EXPIRIES, NUMBER.pack(message.expires) + ident)
-        tables.put(EXPIRIES, NUMBER.pack(expires) + ident, b"")
+        tables.delete(EXPIRIES, NUMBER.pack(message.expires) + message_id)
+        tables.put(EXPIRIES, NUMBER.pack(expires) + message_id, b"")
     _put_state(tables, message._replace(expires=max(expires, message.expires), delivered=delivered))
 
 
@@ -734,53 +736,53 @@ def _make_room(tables: Tables, time: int, settings: QuarantineSettings, needed: 
     return settings.has_room(count + 1, size + needed)
 
 
-def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit: str) -> None:
-    for ident in idents:
-        _delete(tables, time, ident)
-    if idents:
-        _record_act(tables, ("evicted", max(idents), 0, b"", "", node, time, len(idents), limit))
+def _evict(tables: Tables, time: int, message_ids: Sequence[bytes], node: str, limit: str) -> None:
+    for message_id in message_ids:
+        _delete(tables, time, message_id)
+    if message_ids:
+        _record_act(tables, ("evicted", max(message_ids), 0, b"", "", node, time, len(message_ids), limit))
 
 
-def _evict_for_host(tables: Tables, time: int, idents: Sequence[Value], node: str) -> list[Value]:
+def _evict_for_host(tables: Tables, time: int, message_ids: Sequence[Value], node: str) -> list[Value]:
     """Evict the given messages, except those that are being released.
 
     Return the ids of the evicted messages, and of those that were already gone. Unless `when_full` is `evict`, nothing
     is evicted and the list is empty.
     """
-    free, claimed = _split_by_claims(tables, time, idents)
+    free, claimed = _split_by_claims(tables, time, message_ids)
     if read_settings(tables).when_full != "evict":  # The setting changed after the host read it.
         return []
     _evict(tables, time, free, node, "the host's size limit")
-    return [ident for ident in idents if ident not in claimed]
+    return [message_id for message_id in message_ids if message_id not in claimed]
 
 
-def _discard_many(tables: Tables, idents: Sequence[Value], origin: _Origin) -> list[Value]:
+def _discard_many(tables: Tables, message_ids: Sequence[Value], origin: _Origin) -> list[Value]:
     author, node, time, reason = origin
-    free, claimed = _split_by_claims(tables, time, idents)
-    for ident in free:
+    free, claimed = _split_by_claims(tables, time, message_ids)
+    for message_id in free:
         if len(free) <= SINGLE_ACTS:
-            delivered = read_message(tables, time, ident).delivered
-            _record_act(tables, ("discarded", ident, 0, b"", author, node, time, delivered, reason))
-        _delete(tables, time, ident)
+            delivered = read_message(tables, time, message_id).delivered
+            _record_act(tables, ("discarded", message_id, 0, b"", author, node, time, delivered, reason))
+        _delete(tables, time, message_id)
     if len(free) > SINGLE_ACTS:
         _record_act(tables, ("discarded-many", max(free), 0, b"", author, node, time, len(free), reason))
     return [len(free), claimed]
 
 
-def _split_by_claims(tables: ReadTables, time: int, idents: Sequence[Value]) -> tuple[list[bytes], list[bytes]]:
-    """Split `idents` into removable messages and claimed messages. Unknown ids are in neither list."""
-    if len(idents) > BATCH_MESSAGES:
-        raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(idents)}", subject="ids")
-    for ident in idents:
-        check_bytes("id", ident, ID_BYTES)
+def _split_by_claims(tables: ReadTables, time: int, message_ids: Sequence[Value]) -> tuple[list[bytes], list[bytes]]:
+    """Split `message_ids` into removable messages and claimed messages. Unknown ids are in neither list."""
+    if len(message_ids) > BATCH_MESSAGES:
+        raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(message_ids)}", subject="ids")
+    for message_id in message_ids:
+        check_bytes("id", message_id, ID_BYTES)
     free: list[bytes] = []
     claimed: list[bytes] = []
-    for ident in dict.fromkeys(idents):
+    for message_id in dict.fromkeys(message_ids):
         try:
-            read_message(tables, time, ident)
+            read_message(tables, time, message_id)
         except UnknownMessage:
             continue
-        (claimed if time < _claimed_until(tables, ident) else free).append(ident)
+        (claimed if time < _claimed_until(tables, message_id) else free).append(message_id)
     return free, claimed
 
 
@@ -798,12 +800,12 @@ def _apply_retention(tables: Tables, time: int, after: bytes) -> None:
     """Apply the current retention to the next batch of messages after the id `after`. Expired ones stay expired."""
     settings = read_settings(tables)
     rows = tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)
-    for ident, row in rows:
-        message = _message(tables, ident, row)
-        expires = max(message.captured + _lifetime(message.content, settings), _claimed_until(tables, ident))
+    for message_id, row in rows:
+        message = _message(tables, message_id, row)
+        expires = max(message.captured + _lifetime(message.content, settings), _claimed_until(tables, message_id))
         if time < message.expires != expires:
-            tables.delete(EXPIRIES, NUMBER.pack(message.expires) + ident)
-            tables.put(EXPIRIES, NUMBER.pack(expires) + ident, b"")
+            tables.delete(EXPIRIES, NUMBER.pack(message.expires) + message_id)
+            tables.put(EXPIRIES, NUMBER.pack(expires) + message_id, b"")
             _put_state(tables, message._replace(expires=expires))
     if len(rows) < BATCH_MESSAGES:
         tables.delete(STATE, RETENTION)
@@ -813,7 +815,7 @@ def _apply_retention(tables: Tables, time: int, after: bytes) -> None:
 
 def _claim(tables: Tables, message: HeldMessage, claim: Release) -> list[Value]:
     """Grant `claim` and assign its token. Return [token, until]."""
-    ident, number, until = message.content.id, claim.number, claim.until
+    message_id, number, until = message.content.id, claim.number, claim.until
     release = read_release(tables, message, number)
     check_claimable(message, release, claim.since)
     token = read_number(tables, _TOKEN) + 1
@@ -821,8 +823,8 @@ def _claim(tables: Tables, message: HeldMessage, claim: Release) -> list[Value]:
     claim = claim._replace(token=token, claims=release.claims + 1, deliveries=release.deliveries)
     _put(tables, message, claim, "claimed", (claim.author, claim.node, claim.since, ""))
     if until > message.expires:
-        tables.delete(EXPIRIES, NUMBER.pack(message.expires) + ident)
-        tables.put(EXPIRIES, NUMBER.pack(until) + ident, b"")
+        tables.delete(EXPIRIES, NUMBER.pack(message.expires) + message_id)
+        tables.put(EXPIRIES, NUMBER.pack(until) + message_id, b"")
         _put_state(tables, message._replace(expires=until))
     return [token, until]
 
@@ -864,62 +866,66 @@ def _finish(
     return is_first
 
 
-def _discard(tables: Tables, time: int, ident: Value, author: str, node: str) -> bool:
+def _discard(tables: Tables, time: int, message_id: Value, author: str, node: str) -> bool:
     try:
-        message = read_message(tables, time, ident)
+        message = read_message(tables, time, message_id)
     except UnknownMessage:
         return False
     for release in read_releases(tables, message):
         if release.state == "claimed" and time < release.until:
             raise Claimed(
-                f"recipient {release.number} is claimed by {release.node}", subject=ident.hex(), remedy="wait a while"
+                f"recipient {release.number} is claimed by {release.node}",
+                subject=message_id.hex(),
+                remedy="wait a while",
             )
-    _delete(tables, time, ident)
-    _record_act(tables, ("discarded", ident, 0, b"", author, node, time, message.delivered, ""))
+    _delete(tables, time, message_id)
+    _record_act(tables, ("discarded", message_id, 0, b"", author, node, time, message.delivered, ""))
     return True
 
 
-def _delete(tables: Tables, time: int, ident: bytes) -> None:
+def _delete(tables: Tables, time: int, message_id: bytes) -> None:
     """Remove a message before its expiry, and remember its id until then, so that no joining host brings it back."""
     if has_consistent_results():
-        _, expires, _, _ = codec.unpack(tables.get(STATES, ident) or b"")
-        count = read_number(tables, _DELETIONS) + (tables.get(STATE, _DELETED + ident) is None)
-        tables.put(STATE, _DELETED + ident, NUMBER.pack(expires))
+        _, expires, _, _ = codec.unpack(tables.get(STATES, message_id) or b"")
+        count = read_number(tables, _DELETIONS) + (tables.get(STATE, _DELETED + message_id) is None)
+        tables.put(STATE, _DELETED + message_id, NUMBER.pack(expires))
         # Each deletion drops up to two ids, so that a tick has nothing to do. Ids begin with their time.
         for key, row in tables.scan(STATE, _DELETED, _DELETED + b"\xff" * (ID_BYTES + 1), limit=2):
             if count > DELETIONS_MAX or NUMBER.unpack(row)[0] <= time:
                 tables.delete(STATE, key)
                 count -= 1
         put_number(tables, _DELETIONS, count)
-    _remove(tables, ident)
+    _remove(tables, message_id)
 
 
-def _remove(tables: Tables, ident: bytes) -> int:
+def _remove(tables: Tables, message_id: bytes) -> int:
     """Remove a message, and return the number of rows deleted."""
-    row = tables.get(STATES, ident)
+    row = tables.get(STATES, message_id)
     assert row is not None, "a message lives as long as its expiry"
     _, expires, _, size = codec.unpack(row)
-    releases = _release_rows(tables, ident)
+    releases = _release_rows(tables, message_id)
     for key, _ in releases:
         tables.delete(RELEASES, key)
-    tables.delete(MESSAGES, ident)
-    tables.delete(STATES, ident)
-    tables.delete(EXPIRIES, NUMBER.pack(expires) + ident)
+    tables.delete(MESSAGES, message_id)
+    tables.delete(STATES, message_id)
+    tables.delete(EXPIRIES, NUMBER.pack(expires) + message_id)
     count, total = read_usage(tables)
     put_number(tables, _COUNT, count - 1)
     put_number(tables, _BYTES, total - size)
     return len(releases) + 3
 
 
-def _release_rows(tables: ReadTables, ident: bytes) -> list[tuple[bytes, bytes]]:
-    return tables.scan(RELEASES, ident, ident + b"\xff" * (_RECIPIENT.size + 1), limit=limits.QUARANTINE_RECIPIENTS)
+def _release_rows(tables: ReadTables, message_id: bytes) -> list[tuple[bytes, bytes]]:
+    return tables.scan(
+        RELEASES, message_id, message_id + b"\xff" * (_RECIPIENT.size + 1), limit=limits.QUARANTINE_RECIPIENTS
+    )
 
 
-def _message(tables: ReadTables, ident: bytes, state: bytes) -> HeldMessage:
-    row = tables.get(MESSAGES, ident)
+def _message(tables: ReadTables, message_id: bytes, state: bytes) -> HeldMessage:
+    row = tables.get(MESSAGES, message_id)
     assert row is not None, "what has a state has content"
     *fields, seal = codec.unpack(row)
-    return HeldMessage(Content(ident, *fields), seal, *codec.unpack(state))
+    return HeldMessage(Content(message_id, *fields), seal, *codec.unpack(state))
 
 
 def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origin: _Origin) -> None:
@@ -928,11 +934,11 @@ def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origi
     The audit entry takes its author, node, time and detail from `origin`. These values can differ from those in
     `release`, because another node may have claimed the recipient in the meantime.
     """
-    ident, number = message.content.id, release.number
-    tables.put(RELEASES, ident + _RECIPIENT.pack(number), codec.pack(list(release[1:])))
+    message_id, number = message.content.id, release.number
+    tables.put(RELEASES, message_id + _RECIPIENT.pack(number), codec.pack(list(release[1:])))
     author, node, time, detail = origin
     address = message.envelope.recipients[number - 1].address
-    _record_act(tables, (act, ident, number, address, author, node, time, release.deliveries, detail))
+    _record_act(tables, (act, message_id, number, address, author, node, time, release.deliveries, detail))
 
 
 def _put_state(tables: Tables, message: HeldMessage) -> None:

@@ -86,9 +86,9 @@ def delivery_batches(tables: ReadTables, time: int) -> Iterator[Value]:
         yield {_DELIVERIES: [*some]}
 
 
-def _find(ident: bytes, tables: ReadTables, now: int) -> HeldMessage | None:
+def _find(message_id: bytes, tables: ReadTables, now: int) -> HeldMessage | None:
     try:
-        return read_message(tables, now, ident)
+        return read_message(tables, now, message_id)
     except UnknownMessage:
         return None
 
@@ -152,11 +152,11 @@ class RecordMerge:
 
     def _merge_deliveries(self, acts: Sequence[QuarantineAct]) -> None:
         """Add the deliveries in the former cluster's audit trail to the records that this cluster has."""
-        for ident in dict.fromkeys(act.message for act in acts):
-            if message := self._host.query(NAME, partial(_find, ident)):
+        for message_id in dict.fromkeys(act.message for act in acts):
+            if message := self._host.query(NAME, partial(_find, message_id)):
                 # The copy has expired, so that it cannot bring back a message that is discarded in the meantime.
                 copy = RecordCopy(list(message.content), message.seal, message.captured, expires=0, releases=[])
-                copy = _with_deliveries(copy, [act for act in acts if act.message == ident])
+                copy = _with_deliveries(copy, [act for act in acts if act.message == message_id])
                 propose(self._host, ["merge", [list(copy)], self._host.name])
 
     def _read_outcomes(self) -> dict[bytes, list[QuarantineAct]]:

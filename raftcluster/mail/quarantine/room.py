@@ -160,8 +160,8 @@ class StoreRoom(Background):
             return False
         began = time.time()
         gone = self._host.propose(NAME, ["evict", chosen, self._host.name], deadline=deadline)
-        for ident in gone:
-            self._store.remove(ident.hex(), written_before=began)
+        for message_id in gone:
+            self._store.remove(message_id.hex(), written_before=began)
         return bool(gone)
 
     def _choose(self, oldest: list[HeldMessage], excess: float) -> list[bytes]:

@@ -46,8 +46,8 @@ def send_to_hold(
         if offset < len(message):
             part = bytes(message[offset : offset + PART_BYTES])
             offset = Preparation(node, left).read("quarantine.upload", name=name, offset=offset, part=part)
-        elif ident := node.call("quarantine.hold", upload=name, size=len(message), deadline=left, **about):
-            return str(ident)
+        elif message_id := node.call("quarantine.hold", upload=name, size=len(message), deadline=left, **about):
+            return str(message_id)
         else:  # The node has restarted. If it had held the message before, it will return the same id.
             offset = 0
     raise Unavailable("timed out sending the message to the node", subject="deadline", remedy="try again")

@@ -93,23 +93,23 @@ class MessageStore:
                 self._list_step()
             return not self._is_listed
 
-    def __contains__(self, ident: str) -> bool:
-        return self.has_noted(ident) and exists(self.folder / ident)
+    def __contains__(self, message_id: str) -> bool:
+        return self.has_noted(message_id) and exists(self.folder / message_id)
 
-    def has_noted(self, ident: str) -> bool:
+    def has_noted(self, message_id: str) -> bool:
         """Return whether the in-memory index lists a message.
 
         The result may still be True for a file that was deleted by hand.
         """
         self._finish_listing()
         with self._files_lock:
-            return self._files.get(ident) is not None
+            return self._files.get(message_id) is not None
 
     def ids(self) -> list[str]:
         """Return the ids of all messages, oldest first. A million ids take more than 100 MB."""
         self._finish_listing()
         with self._files_lock:
-            return sorted(ident for group in range(GROUPS) for ident in self._files.ids(group))
+            return sorted(message_id for group in range(GROUPS) for message_id in self._files.ids(group))
 
     def find(self, fingerprint: str) -> str | None:
         """Return the id that ends with `fingerprint`, or None."""
@@ -123,9 +123,9 @@ class MessageStore:
         with self._files_lock:
             return self._files.checksums()
 
-    def open(self, ident: str) -> BinaryIO:
-        """Open a message for reading. Raises `OSError`, or `Rejected` if `ident` is not an id."""
-        return open_file(self._path(ident))
+    def open(self, message_id: str) -> BinaryIO:
+        """Open a message for reading. Raises `OSError`, or `Rejected` if `message_id` is not an id."""
+        return open_file(self._path(message_id))
 
     def check_room(self, growth: int) -> None:
         """Raise `QuarantineFull` unless `growth` more bytes fit in the store and on its disk. May raise `OSError`."""
@@ -133,13 +133,13 @@ class MessageStore:
         with self._files_lock:
             self._check_room(growth, free)
 
-    def put(self, ident: str, message: bytes | bytearray) -> None:
+    def put(self, message_id: str, message: bytes | bytearray) -> None:
         """Write a message durably. Raises `QuarantineFull` and storage errors."""
-        path = self._path(ident)
+        path = self._path(message_id)
         self._finish_listing()
-        with self._writing.of(ident), refusals(path):
+        with self._writing.of(message_id), refusals(path):
             with self._files_lock:
-                growth = len(message) - (self._files.get(ident) or 0)
+                growth = len(message) - (self._files.get(message_id) or 0)
             self._reserve(growth)
             is_written = False
             try:
@@ -149,8 +149,8 @@ class MessageStore:
                 with self._files_lock:  # In one step, so that a concurrent write counts these bytes exactly once.
                     self._reserved -= max(growth, 0)
                     if is_written:
-                        self._files.remove(ident)
-                        self._files.add(ident, len(message))
+                        self._files.remove(message_id)
+                        self._files.add(message_id, len(message))
 
     def probe(self) -> None:
         """Test the disk: write a file as `put` does, and delete it. Raises storage errors."""
@@ -160,28 +160,28 @@ class MessageStore:
             replace_file(path, b"probe\n")
             path.unlink()
 
-    def is_written_before(self, ident: str, moment: float) -> bool:
+    def is_written_before(self, message_id: str, moment: float) -> bool:
         """Return whether a message has a file that is older than `moment`. Raises storage errors."""
-        path = self._path(ident)
+        path = self._path(message_id)
         with refusals(path):
             try:
                 return path.stat().st_mtime < moment
             except FileNotFoundError:
                 return False
 
-    def remove(self, ident: str, *, written_before: float) -> None:
+    def remove(self, message_id: str, *, written_before: float) -> None:
         """Delete a message's file, unless it was modified at or after the time `written_before`.
 
         A newer file comes from a retried capture, whose record may still be committed.
         """
-        path = self._path(ident)
+        path = self._path(message_id)
         self._finish_listing()
-        with self._writing.of(ident), refusals(path):
+        with self._writing.of(message_id), refusals(path):
             with suppress(FileNotFoundError):
                 if path.stat().st_mtime >= written_before:
                     return
                 path.unlink()
-            self._update_index(ident, None)
+            self._update_index(message_id, None)
 
     def walk(self) -> Generator[list[str]]:
         """Yield the ids of all files in the folder, in batches, and pick up files that were added or deleted by hand.
@@ -193,26 +193,26 @@ class MessageStore:
         with refusals(self.folder), os.scandir(self.folder) as entries:
             while names := [each.name for each in islice(entries, _NAMES_PER_STEP)]:
                 ids = list(filter(_ID.fullmatch, names))
-                for ident in ids:
-                    seen[group_of(ident)] += 1
-                    if not self.has_noted(ident):
-                        self.look_at(ident)
+                for message_id in ids:
+                    seen[group_of(message_id)] += 1
+                    if not self.has_noted(message_id):
+                        self.look_at(message_id)
                 yield ids
         for group, count in enumerate(seen):
             if count != self._files.count_in(group):
-                for ident in self._files.ids(group):
-                    self.look_at(ident)
+                for message_id in self._files.ids(group):
+                    self.look_at(message_id)
                 yield []
 
-    def look_at(self, ident: str) -> None:
+    def look_at(self, message_id: str) -> None:
         """Refresh the in-memory entry of a message, whose file may have been added or deleted by hand."""
-        path = self._path(ident)
+        path = self._path(message_id)
         self._finish_listing()
-        with self._writing.of(ident), refusals(path):
+        with self._writing.of(message_id), refusals(path):
             try:
-                self._update_index(ident, path.stat().st_size)
+                self._update_index(message_id, path.stat().st_size)
             except FileNotFoundError:
-                self._update_index(ident, None)
+                self._update_index(message_id, None)
 
     def _reserve(self, growth: int) -> None:
         free = shutil.disk_usage(self.folder).free
@@ -250,20 +250,20 @@ class MessageStore:
             raise
         self._is_listed = len(entries) < _NAMES_PER_STEP
 
-    def _update_index(self, ident: str, size: int | None) -> None:
+    def _update_index(self, message_id: str, size: int | None) -> None:
         with self._files_lock:
-            self._files.remove(ident)
+            self._files.remove(message_id)
             if size is not None:
-                self._files.add(ident, size)
+                self._files.add(message_id, size)
 
-    def _path(self, ident: str) -> Path:
-        if not is_file_name(ident):
+    def _path(self, message_id: str) -> Path:
+        if not is_file_name(message_id):
             raise Rejected(
-                f"the message is kept by an embedding program, as {ident!a:.80}",
+                f"the message is kept by an embedding program, as {message_id!a:.80}",
                 subject="reference",
                 remedy="use a node of that program",
             )
-        return self.folder / ident
+        return self.folder / message_id
 
 
 def is_file_name(reference: object) -> bool:

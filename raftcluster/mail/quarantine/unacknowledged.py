@@ -37,55 +37,55 @@ class Unacknowledged:
     def among(self, ids: Sequence[str]) -> set[str]:
         """Return the subset of `ids` that is marked as unacknowledged."""
         marked = set()
-        for ident in self._names().intersection(ids):
-            with self._locks.of(ident):
-                if self._is_marked(ident):
-                    marked.add(ident)
+        for message_id in self._names().intersection(ids):
+            with self._locks.of(message_id):
+                if self._is_marked(message_id):
+                    marked.add(message_id)
         return marked
 
-    def put(self, ident: str, message: bytes | bytearray) -> None:
+    def put(self, message_id: str, message: bytes | bytearray) -> None:
         """Store a message, and mark it as unacknowledged unless it may have been acknowledged before.
 
         Raises the same errors as `MessageStore.put`.
         """
-        with self._locks.of(ident):
-            may_be_acknowledged = ident in self._store and not self._is_marked(ident)
-            self._store.put(ident, message)
+        with self._locks.of(message_id):
+            may_be_acknowledged = message_id in self._store and not self._is_marked(message_id)
+            self._store.put(message_id, message)
             if may_be_acknowledged:
                 return
-            self._written.add(ident)
+            self._written.add(message_id)
             try:
                 self._folder.mkdir(mode=0o700, exist_ok=True)
-                mark = self._folder / ident
+                mark = self._folder / message_id
                 mark.touch(mode=0o600)
-                mark.write_bytes(self._written_at(ident))
+                mark.write_bytes(self._written_at(message_id))
             except OSError as error:
-                log.debug("message %s is not marked as unacknowledged: %s", ident, error)
+                log.debug("message %s is not marked as unacknowledged: %s", message_id, error)
 
-    def acknowledge(self, ident: str) -> None:
+    def acknowledge(self, message_id: str) -> None:
         """Remove a message's mark durably. Call this before replying with 250. Raises storage errors."""
         with refusals(self._folder), suppress(FileNotFoundError):
-            with self._locks.of(ident):
-                self._written.discard(ident)
-                (self._folder / ident).unlink(missing_ok=True)
+            with self._locks.of(message_id):
+                self._written.discard(message_id)
+                (self._folder / message_id).unlink(missing_ok=True)
             sync_directory(self._folder)
 
-    def delete(self, ident: str) -> None:
+    def delete(self, message_id: str) -> None:
         """Delete a message if it is marked, unless the mail server has sent it since this node started.
 
         Call this only for a message that has no record. Raises storage errors.
         """
-        with self._locks.of(ident):
-            if self._is_marked(ident) and ident not in self._written:
-                self._store.remove(ident, written_before=math.inf)
+        with self._locks.of(message_id):
+            if self._is_marked(message_id) and message_id not in self._written:
+                self._store.remove(message_id, written_before=math.inf)
 
     def remove_outdated(self) -> None:
         """Remove the marks of files that were deleted or rewritten. Best effort, since a stale mark is harmless."""
-        for ident in self._names():
-            with self._locks.of(ident), suppress(OSError):
-                if not self._is_marked(ident):
-                    self._written.discard(ident)
-                    (self._folder / ident).unlink()
+        for message_id in self._names():
+            with self._locks.of(message_id), suppress(OSError):
+                if not self._is_marked(message_id):
+                    self._written.discard(message_id)
+                    (self._folder / message_id).unlink()
 
     def _names(self) -> set[str]:
         try:
@@ -93,11 +93,11 @@ class Unacknowledged:
         except OSError:
             return set()
 
-    def _is_marked(self, ident: str) -> bool:
+    def _is_marked(self, message_id: str) -> bool:
         try:
-            return read_file(self._folder / ident) == self._written_at(ident)
+            return read_file(self._folder / message_id) == self._written_at(message_id)
         except OSError:
             return False
 
-    def _written_at(self, ident: str) -> bytes:
-        return b"%d" % (self._store.folder / ident).stat().st_mtime_ns
+    def _written_at(self, message_id: str) -> bytes:
+        return b"%d" % (self._store.folder / message_id).stat().st_mtime_ns

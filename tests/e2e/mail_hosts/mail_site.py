@@ -109,17 +109,17 @@ class MailSite:
     def release_all(self) -> list[Stored]:
         """Release all held mail to all its recipients, discard it, and return what reaches the mailboxes."""
         answers = [
-            self.quarantine.release(ident, recipient.number).detail
-            for ident in self.held()
-            for recipient in self.quarantine.show(ident).recipients
+            self.quarantine.release(message_id, recipient.number).detail
+            for message_id in self.held()
+            for recipient in self.quarantine.show(message_id).recipients
         ]
         assert answers, f"nothing is held\n{self.postfix.log()}"
         self.discard_all()
         return self.arrived(*answers)
 
     def discard_all(self) -> None:
-        for ident in self.held():
-            self.quarantine.discard(ident)
+        for message_id in self.held():
+            self.quarantine.discard(message_id)
 
 
 @contextmanager

@@ -83,9 +83,9 @@ class CheckedMailHost:
         def held() -> list[str]:
             return [each.id for each in quarantine.list(consistency="local").messages if each.reason == subject]
 
-        (ident,) = eventually(held, READY_SECONDS, f"the message {subject!r} is held")
-        numbers = {each.address.decode(): each.number for each in quarantine.show(ident).recipients}
-        quarantine.release(ident, numbers[recipient])
+        (message_id,) = eventually(held, READY_SECONDS, f"the message {subject!r} is held")
+        numbers = {each.address.decode(): each.number for each in quarantine.show(message_id).recipients}
+        quarantine.release(message_id, numbers[recipient])
 
     def delivered_to(self, subject: str) -> list[str]:
         self._postfix.delivered(subject)

@@ -207,10 +207,10 @@ def test_always_bcc_archive_gets_a_copy_of_released_mail(site: MailSite, key: Dk
         unmarked = {each.user: without_traces(each) for each in site.send(ORDINARY, [ANN], message)}
         assert list(unmarked) == [ANN, ARCHIVE, BOB]
         assert site.send(BULK, [ANN], message) == []
-        (ident,) = site.held()
-        numbers = {each.address.decode(): each.number for each in site.quarantine.show(ident).recipients}
+        (message_id,) = site.held()
+        numbers = {each.address.decode(): each.number for each in site.quarantine.show(message_id).recipients}
         assert sorted(numbers) == [ANN, ARCHIVE, BOB]
-        released = site.arrived(site.quarantine.release(ident, numbers[ANN]).detail)
+        released = site.arrived(site.quarantine.release(message_id, numbers[ANN]).detail)
     assert list(map(without_traces, released)) == [unmarked[ANN], unmarked[ARCHIVE]]
     assert all(key.is_verified(each.content) for each in released)
 
@@ -231,10 +231,10 @@ def test_mail_with_control_characters_is_not_altered_by_the_quarantine(site: Mai
 def test_quarantined_mail_can_be_released_again_after_a_bounce(site: MailSite) -> None:
     with site.running():
         site.send(BULK, [ANN], MESSAGE)
-        (ident,) = site.held()
+        (message_id,) = site.held()
         site.postfix.change("virtual_transport = error:5.2.2 the mailbox is full")
-        assert site.arrived(site.node.output_of("quarantine", "release", ident, "1")) == []
+        assert site.arrived(site.node.output_of("quarantine", "release", message_id, "1")) == []
         assert "status=bounced (the mailbox is full)" in site.postfix.log()
         site.postfix.change(f"virtual_transport = lmtp:inet:127.0.0.1:{dovecot.PORT}")
-        (stored,) = site.arrived(site.node.output_of("quarantine", "release", ident, "1", "--again"))
+        (stored,) = site.arrived(site.node.output_of("quarantine", "release", message_id, "1", "--again"))
     assert (stored.user, stored.folder) == (ANN, "INBOX")

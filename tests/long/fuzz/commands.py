@@ -61,10 +61,10 @@ def entry(source: Source, index: int, machine: str, command: Callable[[], Any], 
     stamp = max(0, min(source.choice(EDGES), 2**64 - 1)) if how > 250 else stamp + (source.byte() << (how % 24))
     packed: list[Any] = []
     for _ in range(1 + source.below(4)):
-        ident = source.byte().to_bytes(operations.ID_BYTES, "big")
+        request_id = source.byte().to_bytes(operations.ID_BYTES, "big")
         made = [
             source.spoilt(machine, 64),
-            ident,
+            request_id,
             source.spoilt(max(0, index - source.below(4)), 64),
             [command() for _ in range(1 + source.below(3))],
         ]

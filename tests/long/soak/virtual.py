@@ -115,12 +115,12 @@ class VirtualSoak:
     def _submit(self, commands: list[Any]) -> None:
         replica = self._replica()
         self._asked += 1
-        ident = self._asked.to_bytes(16, "big")
-        operation = Operation("greylist", ident, replica.engine.applied, commands)
+        request_id = self._asked.to_bytes(16, "big")
+        operation = Operation("greylist", request_id, replica.engine.applied, commands)
         process = self.processes[replica.me]
         process.run(lambda: replica.submit(operation, self._answered))
         process.wake()
-        self.scheduler.after(5.0, lambda: process.run(lambda: replica.outbox.give_up(ident, self._answered)))
+        self.scheduler.after(5.0, lambda: process.run(lambda: replica.outbox.give_up(request_id, self._answered)))
 
     def _answered(self, results: list[Any] | None, error: Exception | None) -> None:
         self.events["decided" if results is not None else "undecided"] += 1

@@ -224,16 +224,16 @@ def test_desk_answers_while_the_mail_server_hangs(
 ) -> None:
     count = desk.DESK_RELEASES
     hold(lmtp, "a@hang.example", [f"user{n}@example.org" for n in range(count + 1)], "Hangs")
-    ident, before = search_all(web, "held", "hang.example")[0]["id"], len(smtp.taken)
+    message_id, before = search_all(web, "held", "hang.example")[0]["id"], len(smtp.taken)
     go = threading.Event()
     monkeypatch.setitem(smtp.before, ".", lambda: go.wait(60))
     with monkeypatch.context() as patch:
         patch.setattr(desk, "DESK_RELEASE_SECONDS", 0)
         for number in range(1, count + 1):
-            assert "not certain whether" in web.desk("release", id=ident, number=number)
+            assert "not certain whether" in web.desk("release", id=message_id, number=number)
     eventually(lambda: all(row["attempt"] for row in search_all(web, "held", "hang.example")[:count]))
     assert "has no result yet" in search_all(web, "held", "hang.example")[0]["attempt"]["caution"]
-    assert "Nothing was sent" in web.desk("release", id=ident, number=count + 1)
+    assert "Nothing was sent" in web.desk("release", id=message_id, number=count + 1)
     go.set()
     eventually(lambda: sum(row["is_done"] for row in search_all(web, "held", "hang.example")) == count)
     assert len(smtp.taken) == before + count

@@ -88,16 +88,16 @@ def application(host: LocalHost) -> MailApplication:
 
 def test_message_can_be_released_from_another_node(host: LocalHost, application: MailApplication) -> None:
     other = MailApplication(host)
-    ident = application.capture()
+    message_id = application.capture()
     (row,) = other.quarantine.list().messages
     assert (row.id, row.sender, row.first, row.recipients, row.delivered) == (
-        ident,
+        message_id,
         b"spoofed@example.net",
         b"box@example.test",
         2,
         0,
     )
-    done = other.quarantine.release(ident, 1, author="root")
+    done = other.quarantine.release(message_id, 1, author="root")
     assert (done.state, done.address, done.author, done.detail) == (
         "delivered",
         b"box@example.test",
@@ -107,8 +107,8 @@ def test_message_can_be_released_from_another_node(host: LocalHost, application:
     assert other.delivered == [(b"box@example.test", MESSAGE)]
     assert application.delivered == []
     with pytest.raises(AlreadyDelivered, match="released by root"):
-        application.quarantine.release(ident, 1)
-    details = application.quarantine.show(ident)
+        application.quarantine.release(message_id, 1)
+    details = application.quarantine.show(message_id)
     assert [each.state for each in details.recipients] == ["delivered", "held"]
     assert details.intact
     assert details.recipients[0].orcpt == "rfc822;alias@example.test"
@@ -119,41 +119,41 @@ def test_other_nodes_cannot_release_a_message_during_a_delivery_retry(
     host: LocalHost, application: MailApplication
 ) -> None:
     other = MailApplication(host)
-    ident = application.capture()
+    message_id = application.capture()
 
     def refuse() -> str:
         raise DeliveryFailed("451 try later")
 
     def release_at_the_other_node() -> str:
         with pytest.raises(Claimed):
-            other.quarantine.release(ident, 1)
+            other.quarantine.release(message_id, 1)
         return "250 taken"
 
     application.on_delivery = refuse
     with once(bytes(16)), pytest.raises(DeliveryFailed):
-        application.quarantine.release(ident, 1)
+        application.quarantine.release(message_id, 1)
     application.on_delivery = release_at_the_other_node
     with once(bytes(16)):
-        application.quarantine.release(ident, 1)
+        application.quarantine.release(message_id, 1)
     assert application.delivered == [(b"box@example.test", MESSAGE)]
     assert other.delivered == []
 
 
 def test_rejected_release_does_not_break_request_deduplication(application: MailApplication) -> None:
-    ident = application.capture()
+    message_id = application.capture()
     spam = application.capture()
     with once(bytes(16)):
-        application.quarantine.release(ident, 1)
+        application.quarantine.release(message_id, 1)
         assert application.quarantine.discard(spam)
     with once(bytes(16)):
         with pytest.raises(AlreadyDelivered):
-            application.quarantine.release(ident, 1)
+            application.quarantine.release(message_id, 1)
         assert application.quarantine.discard(spam), "this is the stored answer of the first attempt"
 
 
 def test_concurrent_releases_deliver_once(host: LocalHost, application: MailApplication) -> None:
     other = MailApplication(host)
-    ident = application.capture()
+    message_id = application.capture()
     started, resume = threading.Event(), threading.Event()
 
     def slowly() -> str:
@@ -162,12 +162,12 @@ def test_concurrent_releases_deliver_once(host: LocalHost, application: MailAppl
         return "250 taken"
 
     application.on_delivery = slowly
-    first = threading.Thread(target=application.quarantine.release, args=(ident, 1))
+    first = threading.Thread(target=application.quarantine.release, args=(message_id, 1))
     first.start()
     assert started.wait(60)
     with pytest.raises(Claimed, match=r"until \d+ ms of cluster time, for 120 s yet"):
-        other.quarantine.release(ident, 1)
-    assert other.quarantine.release(ident, 2).state == "delivered", "the other recipient is nobody's yet"
+        other.quarantine.release(message_id, 1)
+    assert other.quarantine.release(message_id, 2).state == "delivered", "the other recipient is nobody's yet"
     resume.set()
     first.join(60)
     assert [to for to, _ in application.delivered + other.delivered] == [b"box@example.test", b"second@example.test"]
@@ -182,23 +182,23 @@ def test_caller_cannot_redirect_a_released_message() -> None:
 
 
 def test_failed_release_can_be_retried(application: MailApplication) -> None:
-    ident = application.capture()
+    message_id = application.capture()
 
     def fail() -> str:
         raise DeliveryFailed("the server did not accept the message: 450 later", subject="smtp")
 
     application.on_delivery = fail
     with pytest.raises(DeliveryFailed, match="450 later"):
-        application.quarantine.release(ident, 1)
-    failed = application.quarantine.show(ident).recipients[0]
+        application.quarantine.release(message_id, 1)
+    failed = application.quarantine.show(message_id).recipients[0]
     assert (failed.state, failed.detail) == ("failed", "the server did not accept the message: 450 later")
     application.on_delivery = lambda: "250 now"
-    assert application.quarantine.release(ident, 1).claims == 2
+    assert application.quarantine.release(message_id, 1).claims == 2
 
 
 @pytest.mark.parametrize("field", range(8))
 def test_release_rejects_a_tampered_record(host: LocalHost, application: MailApplication, field: int) -> None:
-    ident = application.capture()
+    message_id = application.capture()
     rows = host.tables["quarantine"].rows[MESSAGES]
     ((key, row),) = rows.items()
     kept = codec.unpack(row)
@@ -210,50 +210,50 @@ def test_release_rejects_a_tampered_record(host: LocalHost, application: MailApp
         kept[field] = kept[field] + 1 if isinstance(kept[field], int) else kept[field] + "x"
     rows[key] = codec.pack(kept)
     with pytest.raises(Tampered, match="seal does not match"):
-        application.quarantine.release(ident, 1)
-    assert application.quarantine.show(ident).intact is False
+        application.quarantine.release(message_id, 1)
+    assert application.quarantine.show(message_id).intact is False
     assert application.delivered == []
-    assert application.quarantine.show(ident).recipients[0].state == "held", "nothing was claimed"
+    assert application.quarantine.show(message_id).recipients[0].state == "held", "nothing was claimed"
 
 
 def test_release_rejects_a_record_stored_under_the_wrong_id(host: LocalHost, application: MailApplication) -> None:
     ids = [application.capture(reason=reason) for reason in ("one", "two")]
     rows = host.tables["quarantine"].rows[MESSAGES]
-    first, second = (bytes.fromhex(ident) for ident in ids)
+    first, second = (bytes.fromhex(message_id) for message_id in ids)
     rows[first], rows[second] = rows[second], rows[first]
-    for ident in ids:
+    for message_id in ids:
         with pytest.raises(Tampered):
-            application.quarantine.release(ident, 1)
+            application.quarantine.release(message_id, 1)
 
 
 @pytest.mark.parametrize("message", [MESSAGE + b"x", MESSAGE[:-1], MESSAGE.replace(b"hello", b"hullo"), b""])
 def test_release_rejects_a_tampered_message(application: MailApplication, message: bytes) -> None:
-    ident = application.capture()
+    message_id = application.capture()
     application.store["ref/1"] = message
     with pytest.raises(Tampered, match="message is not what was captured"):
-        application.quarantine.release(ident, 1)
+        application.quarantine.release(message_id, 1)
     assert application.delivered == []
 
 
 def test_release_times_out_when_the_store_hangs(application: MailApplication, monkeypatch: pytest.MonkeyPatch) -> None:
-    ident = application.capture()
+    message_id = application.capture()
     monkeypatch.setattr("raftcluster.mail.quarantine.release.boot_seconds", iter([0.0, 121.0]).__next__)
     with pytest.raises(Unavailable, match="nothing was delivered: reading"):
-        application.quarantine.release(ident, 1)
+        application.quarantine.release(message_id, 1)
     monkeypatch.undo()
     assert application.delivered == []
-    assert application.quarantine.show(ident).recipients[0].state == "held"
-    assert application.quarantine.release(ident, 1).state == "delivered"
+    assert application.quarantine.show(message_id).recipients[0].state == "held"
+    assert application.quarantine.release(message_id, 1).state == "delivered"
 
 
 def test_keys_can_be_rotated(host: LocalHost, application: MailApplication) -> None:
-    ident = application.capture()
+    message_id = application.capture()
     new = b"another key, of the same length."
-    assert MailApplication(host, [new, KEY]).quarantine.show(ident).intact is True
+    assert MailApplication(host, [new, KEY]).quarantine.show(message_id).intact is True
     stranger = MailApplication(host, new)
     with pytest.raises(Tampered):
-        stranger.quarantine.release(ident, 1)
-    assert MailApplication(host, [new, KEY]).quarantine.release(ident, 1).state == "delivered"
+        stranger.quarantine.release(message_id, 1)
+    assert MailApplication(host, [new, KEY]).quarantine.release(message_id, 1).state == "delivered"
     for keys in (b"short", [], [new, b"short"], "text" * 10):
         with pytest.raises(Rejected, match="at least 32 bytes") as caught:
             MailApplication(host, keys)  # type: ignore[arg-type]
@@ -280,21 +280,21 @@ def test_quarantine_key_is_never_stored_or_logged(
 
 
 def test_unknown_ids_and_recipients_raise_descriptive_errors(application: MailApplication) -> None:
-    ident = application.capture()
+    message_id = application.capture()
     with pytest.raises(UnknownMessage, match="it may have expired"):
         application.quarantine.release("00" * 16, 1)
     for number in (0, 3, -1):
         with pytest.raises(NoSuchRecipient, match="recipients 1 to 2"):
-            application.quarantine.release(ident, number)
-    for wrong in ("", "xyz", ident + "00", None):
+            application.quarantine.release(message_id, number)
+    for wrong in ("", "xyz", message_id + "00", None):
         with pytest.raises(Rejected, match="not a message id"):
             application.quarantine.show(wrong)  # type: ignore[arg-type]
     with pytest.raises(Rejected, match="a claim lasts"):
-        application.quarantine.release(ident, 1, claim=0.0)
+        application.quarantine.release(message_id, 1, claim=0.0)
     application.store.clear()
     with pytest.raises(DeliveryFailed, match="cannot read the message"):
-        application.quarantine.release(ident, 1)
-    assert application.quarantine.show(ident).recipients[0].claims == 0
+        application.quarantine.release(message_id, 1)
+    assert application.quarantine.show(message_id).recipients[0].claims == 0
 
 
 def test_oversized_messages_are_rejected_before_they_are_proposed(
@@ -320,30 +320,30 @@ def test_unconfigured_quarantine_refuses_to_hold_or_release_mail(host: LocalHost
     with pytest.raises(Refusal, match="no key"):
         bare.capture(envelope(), **capture_arguments())
     bare.attach(KEY)
-    ident = bare.capture(envelope(), **capture_arguments())
-    assert make_quarantine(host).show(ident).intact is None
+    message_id = bare.capture(envelope(), **capture_arguments())
+    assert make_quarantine(host).show(message_id).intact is None
     with pytest.raises(Rejected, match="reading or delivering"):
-        bare.release(ident, 1)
+        bare.release(message_id, 1)
 
 
 def test_capturing_a_message_twice_stores_it_once(
     host: LocalHost, application: MailApplication, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ident = application.quarantine.new_id()
-    assert application.capture(id=ident) == application.capture(id=ident) == ident
+    message_id = application.quarantine.new_id()
+    assert application.capture(id=message_id) == application.capture(id=message_id) == message_id
     with pytest.raises(Rejected, match="another message"):
-        application.capture(id=ident, reason="other")
+        application.capture(id=message_id, reason="other")
     assert application.quarantine.usage()["messages"] == 1
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGES", 1)
     with pytest.raises(QuarantineFull):
         application.capture()
-    assert application.quarantine.discard(ident)
-    assert not application.quarantine.discard(ident)
+    assert application.quarantine.discard(message_id)
+    assert not application.quarantine.discard(message_id)
     assert application.capture()
 
 
 def test_release_delivers_nothing_after_a_lock_timeout(host: LocalHost, application: MailApplication) -> None:
-    ident = application.capture()
+    message_id = application.capture()
     propose = host.propose
 
     def lost(machine: str, command: Any, **more: Any) -> Any:
@@ -352,17 +352,17 @@ def test_release_delivers_nothing_after_a_lock_timeout(host: LocalHost, applicat
 
     host.propose = lost  # type: ignore[method-assign]
     with pytest.raises(OutcomeUnknown, match="nothing was delivered, but it may be claimed"):
-        application.quarantine.release(ident, 1, claim=1.0)
+        application.quarantine.release(message_id, 1, claim=1.0)
     host.propose = propose  # type: ignore[method-assign]
     assert application.delivered == []
     with pytest.raises(Claimed):
-        application.quarantine.release(ident, 1)
+        application.quarantine.release(message_id, 1)
     host.now += 1_000
-    assert application.quarantine.release(ident, 1).state == "delivered"
+    assert application.quarantine.release(message_id, 1).state == "delivered"
 
 
 def test_delivery_is_recorded_despite_a_brief_quorum_loss(host: LocalHost, application: MailApplication) -> None:
-    ident = application.capture()
+    message_id = application.capture()
 
     def no_quorum() -> str:
         host.failure = Unavailable("no leader")
@@ -370,13 +370,13 @@ def test_delivery_is_recorded_despite_a_brief_quorum_loss(host: LocalHost, appli
         return "250 taken"
 
     application.on_delivery = no_quorum
-    assert application.quarantine.release(ident, 1).state == "delivered"
+    assert application.quarantine.release(message_id, 1).state == "delivered"
 
 
 def test_release_raises_outcome_unknown_if_the_result_is_never_committed(
     host: LocalHost, application: MailApplication
 ) -> None:
-    ident = application.capture()
+    message_id = application.capture()
 
     def no_quorum() -> str:
         host.failure = Unavailable("no leader")
@@ -385,9 +385,9 @@ def test_release_raises_outcome_unknown_if_the_result_is_never_committed(
 
     application.on_delivery = no_quorum
     with pytest.raises(OutcomeUnknown, match="the mail server accepted it, but the cluster has not confirmed"):
-        application.quarantine.release(ident, 1)
+        application.quarantine.release(message_id, 1)
     host.failure = None
-    assert application.quarantine.show(ident).recipients[0].state == "claimed"
+    assert application.quarantine.show(message_id).recipients[0].state == "claimed"
 
 
 @pytest.mark.parametrize("fault", ["the message expires", "the node stops answering"])
@@ -409,14 +409,14 @@ def test_release_succeeds_even_if_a_read_fails_after_delivery(
     with closing(AloneReleases(host, cast(LocalStore, MemoryRows()), is_merging=lambda: False)) as alone:
         application = MailApplication(host, alone=alone)
         application.quarantine.attach(KEY, application.open, accept)
-        ident = application.capture(lifetime=60.0)
+        message_id = application.capture(lifetime=60.0)
         if call == "release_many":
-            (outcome,) = application.quarantine.release_many([ident], recipient="box@example.test")
+            (outcome,) = application.quarantine.release_many([message_id], recipient="box@example.test")
             assert (outcome.outcome, outcome.detail) == ("delivered", "250 taken")
         else:
             if call == "release_alone":
                 host.failure = Unavailable("no leader")
-            done = getattr(application.quarantine, call)(ident, 1, author="root")
+            done = getattr(application.quarantine, call)(message_id, 1, author="root")
             assert (done.state, done.deliveries, done.author, done.node) == ("delivered", 1, "root", host.name)
             assert done.detail.endswith("250 taken")
     assert application.delivered == [(b"box@example.test", MESSAGE)]
@@ -424,12 +424,12 @@ def test_release_succeeds_even_if_a_read_fails_after_delivery(
 
 def test_async_api_can_capture_list_and_release_messages(application: MailApplication) -> None:
     async def work() -> None:
-        ident = await application.quarantine.acapture(envelope(), **capture_arguments())
-        assert [each.id for each in (await application.quarantine.alist()).messages] == [ident]
-        assert (await application.quarantine.arelease(ident, 2)).state == "delivered"
-        assert (await application.quarantine.ashow(ident)).recipients[1].state == "delivered"
+        message_id = await application.quarantine.acapture(envelope(), **capture_arguments())
+        assert [each.id for each in (await application.quarantine.alist()).messages] == [message_id]
+        assert (await application.quarantine.arelease(message_id, 2)).state == "delivered"
+        assert (await application.quarantine.ashow(message_id)).recipients[1].state == "delivered"
         with pytest.raises(Rejected, match="another message"):
-            await application.quarantine.acapture(envelope(), **{**capture_arguments(), "reason": "x"}, id=ident)
+            await application.quarantine.acapture(envelope(), **{**capture_arguments(), "reason": "x"}, id=message_id)
 
     asyncio.run(work())
 

@@ -54,9 +54,9 @@ def test_restored_mail_can_be_released_intact_from_another_host(node: Node, tmp_
             tmp_path / "second", address=(own.host, own.port), token=token, node="second", listen=address()
         )
         with Node.open(tmp_path / "second", release=("127.0.0.1", smtp.port), **HOLDING) as second:
-            eventually(lambda: all(file_of(second, ident).exists() for ident in held))
-            for ident in held:
-                second.quarantine.release(ident, 1)
+            eventually(lambda: all(file_of(second, message_id).exists() for message_id in held))
+            for message_id in held:
+                second.quarantine.release(message_id, 1)
     assert [each.data for each in smtp.taken] == [content + b".\r\n" for content in held.values()]
 
 
@@ -128,7 +128,7 @@ def test_backup_with_a_lost_message_is_written_but_reported_incomplete(node: Nod
 def test_backup_fetches_missing_messages_from_a_peer(tmp_path: Path) -> None:
     with Cluster(tmp_path / "cluster", 2, quarantine=("127.0.0.1", 0)) as cluster:
         ids = [hold(cluster[0], message(subject)) for subject in ("deleted", "damaged")]
-        deleted, damaged = (file_of(cluster[1], ident) for ident in ids)
+        deleted, damaged = (file_of(cluster[1], message_id) for message_id in ids)
         eventually(lambda: deleted.exists() and damaged.exists())
         deleted.unlink()
         damaged.write_bytes(b"damaged")
@@ -136,10 +136,10 @@ def test_backup_fetches_missing_messages_from_a_peer(tmp_path: Path) -> None:
 
 
 def test_backup_stays_valid_if_a_message_is_discarded_while_it_runs(node: Node, tmp_path: Path) -> None:
-    ident = hold(node, message("discarded"))
+    message_id = hold(node, message("discarded"))
     content = node._backup_content()
-    node.quarantine.discard(ident)
-    file_of(node, ident).unlink(missing_ok=True)
+    node.quarantine.discard(message_id)
+    file_of(node, message_id).unlink(missing_ok=True)
     raftcluster.backup.save(tmp_path / "backup", content)
     assert raftcluster.backup.verify(tmp_path / "backup").files["held messages"].removed == 1
 
@@ -165,7 +165,7 @@ def test_retention_keeps_the_last_complete_backup_when_the_newest_is_incomplete(
     def pass_days(days: int) -> None:
         monkeypatch.setattr(backend_of(node.backups), "_clock", lambda: 2e9 + days * 86_400)
 
-    ident = hold(node, message("held"))
+    message_id = hold(node, message("held"))
     folder = tmp_path / "folder"
     pass_days(0)
     node.backups.schedule(folder, keep=1, with_mail=False)
@@ -173,13 +173,13 @@ def test_retention_keeps_the_last_complete_backup_when_the_newest_is_incomplete(
     assert run(node._directory.path, "backup", "schedule", "--with-mail").stderr == ""
     wait_for("mail.backup")
 
-    file_of(node, ident).unlink()
+    file_of(node, message_id).unlink()
     pass_days(1)
     node.backups.schedule(folder, every="12h", keep=1)
     wait_for("mail.backup", "incomplete.backup")
     eventually(lambda: "lacks held messages" in node.status()["alarms"].get("backup", ""))
 
-    node.quarantine.discard(ident)
+    node.quarantine.discard(message_id)
     pass_days(2)
     run(node._directory.path, "backup", "schedule", "--every", "6h")
     wait_for("mail.backup")

@@ -35,14 +35,16 @@ class HoldingNodes:
         envelope = Envelope("a@example.net")
         envelope.rcpt("b@example.org")
         self.ids = [keeper.hold(envelope, b"Subject: %d\r\n\r\n" % number) for number in range(3)]
-        eventually(lambda: all(file.exists() for ident in self.ids for file in self.files(ident)), what="the copies")
+        eventually(
+            lambda: all(file.exists() for message_id in self.ids for file in self.files(message_id)), what="the copies"
+        )
         cluster.stop(0)
         options: dict[str, Any] = {"quarantine": ("127.0.0.1", 0), "nameservers": "none", "ready_seconds": 60}
         self.node: raftcluster.Node = stack.enter_context(Service(cluster.path(0), policy=None, **options)).node
         eventually(lambda: self.verify()[0] == 0, what="all members answer")
 
-    def files(self, ident: str) -> list[Path]:
-        return [self.cluster.path(number) / "quarantine" / ident for number in range(3)]
+    def files(self, message_id: str) -> list[Path]:
+        return [self.cluster.path(number) / "quarantine" / message_id for number in range(3)]
 
     def run(self, *words: str) -> Any:
         return run(self.cluster.path(0), *words)
@@ -51,8 +53,8 @@ class HoldingNodes:
         done = self.run("verify", "--json")
         return done.returncode, json.loads(done.stdout or "{}").get("held_mail")
 
-    def intact(self, ident: str) -> str:
-        return str(re.findall(r"(?m)^intact +(\S+)$", self.run("quarantine", "show", ident).stdout)[0])
+    def intact(self, message_id: str) -> str:
+        return str(re.findall(r"(?m)^intact +(\S+)$", self.run("quarantine", "show", message_id).stdout)[0])
 
 
 @pytest.fixture
@@ -92,7 +94,7 @@ def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatc
     assert f"with no intact copy: 2, such as {' '.join(sorted([lost, ruined]))}\n" in done.stdout
     assert site.node.verify().verdict == "damaged"
     assert Client(site.cluster.path(0) / "control.sock").verify().verdict == "damaged"
-    assert [site.intact(ident) for ident in site.ids] == ["yes", "no", "no"]
+    assert [site.intact(message_id) for message_id in site.ids] == ["yes", "no", "no"]
     assert "the message is lost" in site.run("quarantine", "release", lost, "1").stderr
     eventually(lambda: site.node.status()["quarantine"]["damaged"] == 1, what="the status counts the damaged file")
     eventually(lambda: site.node.status()["quarantine"]["missing"] == 1, what="the status counts the lost message")

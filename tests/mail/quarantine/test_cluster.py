@@ -64,7 +64,7 @@ def captured(node: Node) -> str:
 def test_message_released_concurrently_is_delivered_only_once(
     cluster: Cluster, server: SmtpServer, tmp_path: Path
 ) -> None:
-    ident = captured(cluster.nodes[0])
+    message_id = captured(cluster.nodes[0])
     started, resume = threading.Event(), threading.Event()
 
     def hold() -> None:
@@ -76,7 +76,7 @@ def test_message_released_concurrently_is_delivered_only_once(
 
     def release(node: Node) -> None:
         try:
-            outcomes.append(node.quarantine.release(ident, 1, author=node.name))
+            outcomes.append(node.quarantine.release(message_id, 1, author=node.name))
         except RaftclusterError as error:
             outcomes.append(error)
 
@@ -86,7 +86,7 @@ def test_message_released_concurrently_is_delivered_only_once(
     assert started.wait(SECONDS)
     eventually(lambda: len(outcomes) == 2, SECONDS, "the others are told")
     assert all(type(each) is Claimed for each in outcomes), outcomes
-    claimed = cluster.nodes[0].quarantine.show(ident, consistency="linearizable").recipients[0].node
+    claimed = cluster.nodes[0].quarantine.show(message_id, consistency="linearizable").recipients[0].node
     leader = cluster.leader()
     if cluster.nodes[leader].name != claimed:  # the claim outlives its leader
         cluster.stop(leader)
@@ -103,14 +103,14 @@ def test_message_released_concurrently_is_delivered_only_once(
         attach(cluster.start(number), tmp_path, server)
     for node in cluster.nodes.values():
         with pytest.raises(AlreadyDelivered):
-            node.quarantine.release(ident, 1)
-        assert [each.deliveries for each in node.quarantine.show(ident).recipients] == [1, 0], (
+            node.quarantine.release(message_id, 1)
+        assert [each.deliveries for each in node.quarantine.show(message_id).recipients] == [1, 0], (
             "it has read linearizably"
         )
     for number, node in cluster.nodes.items():
         path = cluster.path(number)
         (event,) = eventually(partial(events, path, "quarantine-delivered"), SECONDS, f"{node.name} tells it")
-        assert (event["author"], event["origin"], event["message_id"]) == (claimed, claimed, ident)
+        assert (event["author"], event["origin"], event["message_id"]) == (claimed, claimed, message_id)
         assert (event["number"], event["recipient"], event["deliveries"]) == (1, "box@example.test", 1)
         (begun,) = events(path, "quarantine-claimed")
         assert (begun["author"], begun["recipient"]) == (claimed, "box@example.test")
@@ -119,26 +119,26 @@ def test_message_released_concurrently_is_delivered_only_once(
 
 
 def test_captured_messages_survive_quorum_loss(cluster: Cluster, server: SmtpServer) -> None:
-    ident = captured(cluster.nodes[2])
+    message_id = captured(cluster.nodes[2])
     cluster.stop(0)
     cluster.stop(1)
     with pytest.raises(Unavailable):
-        cluster.nodes[2].quarantine.release(ident, 1, deadline=2.0)
+        cluster.nodes[2].quarantine.release(message_id, 1, deadline=2.0)
     assert server.sessions == []
-    assert cluster.nodes[2].quarantine.show(ident).recipients[0].state == "held", "local reads go on"
+    assert cluster.nodes[2].quarantine.show(message_id).recipients[0].state == "held", "local reads go on"
     cluster.start(0)
-    assert eventually(lambda: released(cluster.nodes[2], ident), SECONDS, "it is released") == "delivered"
+    assert eventually(lambda: released(cluster.nodes[2], message_id), SECONDS, "it is released") == "delivered"
     assert len(server.taken) == 1
-    assert cluster.nodes[2].quarantine.discard(ident)
+    assert cluster.nodes[2].quarantine.discard(message_id)
     with pytest.raises(UnknownMessage):
-        cluster.nodes[0].quarantine.show(ident, consistency="linearizable")
+        cluster.nodes[0].quarantine.show(message_id, consistency="linearizable")
     with pytest.raises(Rejected, match="no functions for reading"):
-        cluster.nodes[0].quarantine.release(ident, 1)
+        cluster.nodes[0].quarantine.release(message_id, 1)
 
 
-def released(node: Node, ident: str) -> str:
+def released(node: Node, message_id: str) -> str:
     try:
-        return node.quarantine.release(ident, 1).state
+        return node.quarantine.release(message_id, 1).state
     except Unavailable:
         return ""
 
@@ -171,26 +171,26 @@ def release_and_kill(gateways: ServedCluster, server: SmtpServer, moment: str) -
     with holder.worker() as worker:
         envelope = Envelope("a@example.net")
         envelope.rcpt("box@example.test")
-        ident = worker.quarantine.capture(envelope, **ABOUT, reference="1.eml")  # type: ignore[arg-type]
+        message_id = worker.quarantine.capture(envelope, **ABOUT, reference="1.eml")  # type: ignore[arg-type]
     server.before[moment] = holder.kill
     with pytest.raises(OutcomeUnknown, match="disconnected"):
-        holder.client.quarantine.release(ident, 1, claim=CLAIM_SECONDS)
+        holder.client.quarantine.release(message_id, 1, claim=CLAIM_SECONDS)
     server.before.clear()
-    row = eventually(lambda: claimed(other, ident), SECONDS, "the other node has the claim")
-    return ident, other, row.until
+    row = eventually(lambda: claimed(other, message_id), SECONDS, "the other node has the claim")
+    return message_id, other, row.until
 
 
-def claimed(node: Served, ident: str) -> RecipientState | None:
-    row = retried(lambda: node.client.quarantine.show(ident), "it has the message").recipients[0]
+def claimed(node: Served, message_id: str) -> RecipientState | None:
+    row = retried(lambda: node.client.quarantine.show(message_id), "it has the message").recipients[0]
     return row if row.state == "claimed" else None
 
 
-def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> RecipientState:
+def release_when_the_claim_has_ended(node: Served, message_id: str, until: int) -> RecipientState:
     """Release it once the claim has ended; fail when that is possible earlier."""
 
     def attempt() -> RecipientState | None:
         try:
-            return node.client.quarantine.release(ident, 1)
+            return node.client.quarantine.release(message_id, 1)
         except Unavailable:
             return None
         except Rejected as error:
@@ -207,14 +207,14 @@ def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> Re
 def test_release_interrupted_by_a_crash_can_be_retried_on_another_node(
     gateways: ServedCluster, server: SmtpServer
 ) -> None:
-    ident, other, until = release_and_kill(gateways, server, "DATA")
-    done = release_when_the_claim_has_ended(other, ident, until)
+    message_id, other, until = release_and_kill(gateways, server, "DATA")
+    done = release_when_the_claim_has_ended(other, message_id, until)
     assert (done.claims, done.deliveries) == (2, 1)
     assert len(server.taken) == 1, "nobody had taken it from the dead one"
     assert len(server.sessions) == 2, "nobody had taken it from the dead one"
     gateways.nodes[1].start()
     with pytest.raises(Rejected) as caught:
-        gateways.nodes[1].client.quarantine.release(ident, 1)
+        gateways.nodes[1].client.quarantine.release(message_id, 1)
     assert caught.value.code == "quarantine-delivered"
 
 
@@ -222,12 +222,12 @@ def test_crash_between_delivery_and_commit_causes_at_most_one_duplicate(
     gateways: ServedCluster, server: SmtpServer
 ) -> None:
     """The only way to a second delivery: see the quarantine's DESIGN.md."""
-    ident, other, until = release_and_kill(gateways, server, ".")
-    done = release_when_the_claim_has_ended(other, ident, until)
+    message_id, other, until = release_and_kill(gateways, server, ".")
+    done = release_when_the_claim_has_ended(other, message_id, until)
     assert (done.claims, done.deliveries) == (2, 1), "what the dead one did nobody can know"
     assert len(server.taken) == 2
     for node in (gateways.nodes[0], other):
         with pytest.raises(Rejected) as caught:
-            node.client.quarantine.release(ident, 1)
+            node.client.quarantine.release(message_id, 1)
         assert caught.value.code == "quarantine-delivered"
     assert len(server.taken) == 2

@@ -100,9 +100,9 @@ def test_quarantined_mail_is_replicated_to_every_member(cluster: Cluster) -> Non
     cluster.stop(0)
     cluster.start(2)
     wait_for_copies(cluster, *ids)
-    for ident in ids:
-        assert (cluster.path(2) / "quarantine" / ident).read_bytes() == (
-            cluster.path(0) / "quarantine" / ident
+    for message_id in ids:
+        assert (cluster.path(2) / "quarantine" / message_id).read_bytes() == (
+            cluster.path(0) / "quarantine" / message_id
         ).read_bytes()
 
     cluster.start(0)
@@ -112,28 +112,28 @@ def test_quarantined_mail_is_replicated_to_every_member(cluster: Cluster) -> Non
 
 
 def test_missing_or_corrupt_file_is_repaired_only_from_an_intact_copy(cluster: Cluster) -> None:
-    ident = hold(cluster[0], "genuine")
-    wait_for_copies(cluster, ident)
-    files = [store(node).folder / ident for node in cluster]
+    message_id = hold(cluster[0], "genuine")
+    wait_for_copies(cluster, message_id)
+    files = [store(node).folder / message_id for node in cluster]
     genuine = files[0].read_bytes()
     for intact in (1, 2):
         for number, file in enumerate(files):
             file.write_bytes(genuine if number == intact else genuine.replace(b"genuine", b"damaged"))
-        assert cluster[0].quarantine.headers(ident) == [("Subject", "genuine")]
+        assert cluster[0].quarantine.headers(message_id) == [("Subject", "genuine")]
         assert files[0].read_bytes() == genuine
 
     for file in files:
         file.write_bytes(genuine[:-1])
     with pytest.raises(Tampered):
-        cluster[0].quarantine.release(ident, 1)
+        cluster[0].quarantine.release(message_id, 1)
     files[0].unlink()
     with pytest.raises(Unavailable, match="the message is lost"):
-        cluster[0].quarantine.release(ident, 1)
+        cluster[0].quarantine.release(message_id, 1)
     assert not files[0].exists()
-    assert cluster[0].quarantine.show(ident).recipients[0].claims == 0
+    assert cluster[0].quarantine.show(message_id).recipients[0].claims == 0
 
     files[2].write_bytes(genuine)
-    assert cluster[0].quarantine.headers(ident) == [("Subject", "genuine")]
+    assert cluster[0].quarantine.headers(message_id) == [("Subject", "genuine")]
 
 
 def test_member_with_a_full_quarantine_reads_messages_from_a_peer(cluster: Cluster) -> None:
@@ -142,14 +142,14 @@ def test_member_with_a_full_quarantine_reads_messages_from_a_peer(cluster: Clust
     cluster.stop(2)
     small = cluster.start(2, quarantine_size=1_000)
     assert small._mail.quarantine.held_mail is not None
-    ident = hold(cluster[0], "large", b"x" * 2_000)
+    message_id = hold(cluster[0], "large", b"x" * 2_000)
     eventually(lambda: "not copied" in small.status()["alarms"].get("quarantine-full", ""), what="the alarm")
-    assert small.quarantine.headers(ident) == [("Subject", "large")]
+    assert small.quarantine.headers(message_id) == [("Subject", "large")]
     assert store(small).ids() == []
     assert cluster[1]._mesh.refusals.get("kind", 0) == 0
 
     with closing(small._mesh.open_stream(cluster[0].id, STREAM)) as stream:
-        stream.send([["../node.json", 100], "nonsense", ["0" * 32, 100], [ident, 7]])
+        stream.send([["../node.json", 100], "nonsense", ["0" * 32, 100], [message_id, 7]])
         assert [stream.receive() for _ in range(5)] == [b"", b"", b"", b"Subject", b""]
 
 
@@ -163,18 +163,18 @@ def test_unreplicated_or_lost_message_raises_an_alarm(
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
     with monkeypatch.context() as broken:
         fail_transfers(broken)
-        ident = hold(cluster[0], "not copied")
+        message_id = hold(cluster[0], "not copied")
         if cause == "loss":
-            (store(cluster[0]).folder / ident).unlink()
+            (store(cluster[0]).folder / message_id).unlink()
             broken.undo()
             broken.setattr(copies, "QUARANTINE_SURVEY_SECONDS", 0.0)
             cluster.stop(1)
             cluster.start(1)
-        assert ident in eventually(alarm, what="the alarm")
+        assert message_id in eventually(alarm, what="the alarm")
         if cause == "loss":
-            cluster[2].quarantine.discard(ident)
+            cluster[2].quarantine.discard(message_id)
     eventually(lambda: not alarm(), what="the alarm ends")
-    assert (ident in store(cluster[1])) == (cause == "failure")
+    assert (message_id in store(cluster[1])) == (cause == "failure")
 
 
 def test_replicating_a_new_message_does_not_rescan_old_ones(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -189,20 +189,22 @@ def test_replicating_a_new_message_does_not_rescan_old_ones(cluster: Cluster, mo
 
     wait_until_ready(*cluster)
     asked, contains = set[str](), MessageStore.__contains__
-    monkeypatch.setattr(MessageStore, "__contains__", lambda self, ident: asked.add(ident) or contains(self, ident))  # type: ignore[func-returns-value]
+    monkeypatch.setattr(
+        MessageStore, "__contains__", lambda self, message_id: asked.add(message_id) or contains(self, message_id)
+    )  # type: ignore[func-returns-value]
     ids.append(hold(cluster[2], "last"))
     wait_for_copies(cluster, *ids)
     assert ids[-1] in asked
     assert not asked & {*ids[:5]}
 
 
-def capture(node: Node, ident: str, lifetime: float) -> str:
+def capture(node: Node, message_id: str, lifetime: float) -> str:
     """Hold a message as `hold` does, but with this id and lifetime."""
     assert node._mail.quarantine.held_mail is not None
-    with node._mail.quarantine.held_mail.copies.capturing(ident):
-        store(node).put(ident, b"x")
+    with node._mail.quarantine.held_mail.copies.capturing(message_id):
+        store(node).put(message_id, b"x")
         return backend_of(node.quarantine).capture(
-            envelope(), hashlib.sha256(b"x").digest(), 1, ident, "", lifetime, ident, 30
+            envelope(), hashlib.sha256(b"x").digest(), 1, message_id, "", lifetime, message_id, 30
         )
 
 
@@ -269,8 +271,8 @@ def test_message_file_is_not_deleted_while_a_duplicate_is_being_received(cluster
     with pytest.raises(Unavailable), keeper.copies.capturing(failed):
         raise Unavailable("the capture may yet be committed")
     with keeper.copies.capturing(repeated):
-        for ident in (repeated, failed, other):
-            cluster[1].quarantine.discard(ident)
+        for message_id in (repeated, failed, other):
+            cluster[1].quarantine.discard(message_id)
         eventually(lambda: not files(cluster[1]) and other not in files(cluster[0]), what="the others are deleted")
         assert files(cluster[0]) == sorted([repeated, failed])
     eventually(lambda: files(cluster[0]) == [failed], what="the file goes when the capture has ended")
@@ -302,9 +304,9 @@ def test_host_resumes_copying_when_disk_space_is_freed(cluster: Cluster, monkeyp
 
     with monkeypatch.context() as full:
         full.setattr(shutil, "disk_usage", usage)
-        ident = hold(cluster[0], "while it is full")
+        message_id = hold(cluster[0], "while it is full")
         eventually(lambda: keeper.copies.problem, what="the copy is refused")
-    wait_for_copies(cluster, ident)
+    wait_for_copies(cluster, message_id)
 
 
 def test_orphan_file_is_deleted_only_after_a_grace_period(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -367,9 +369,9 @@ def test_hosts_stay_ready_while_a_new_message_is_replicated(cluster: Cluster, mo
 
     with monkeypatch.context() as broken:
         attempts = fail_transfers(broken)
-        ident = hold(cluster[0], "on its way")
+        message_id = hold(cluster[0], "on its way")
         eventually(lambda: stay_ready() and len(attempts) > 20, what="the others have asked for it")
-    eventually(lambda: stay_ready() and all(ident in store(node) for node in cluster), what="the copies")
+    eventually(lambda: stay_ready() and all(message_id in store(node) for node in cluster), what="the copies")
     assert [copies_alarm(node) for node in cluster] == ["", "", ""]
 
 
@@ -380,19 +382,19 @@ def test_host_becomes_unready_when_message_replication_falls_behind(
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.3)
     with monkeypatch.context() as broken:
         fail_transfers(broken)
-        ident = hold(cluster[0], "late")
+        message_id = hold(cluster[0], "late")
         eventually(
             lambda: unready_reason(cluster[1].status()) == "held messages left to fetch: 1", what="it is not ready"
         )
     wait_until_ready(*cluster)
-    assert ident in store(cluster[1])
+    assert message_id in store(cluster[1])
 
 
 @pytest.mark.nightly
 def test_alarm_says_that_a_removed_host_has_the_only_copy(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster[2].quarantine, "new_id", lambda: "0" * 32)  # A new message would get some time.
-    ident = hold(cluster[2], "only there")
-    wait_for_copies(cluster, ident)
+    message_id = hold(cluster[2], "only there")
+    wait_for_copies(cluster, message_id)
     for number in range(3):
         cluster.stop(number)
     for number in range(2):
@@ -408,8 +410,8 @@ def test_lost_message_raises_an_alarm_without_affecting_readiness(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster[0].quarantine, "new_id", lambda: "0" * 32)  # This is an id of the year 1970.
-    ident = hold(cluster[0], "lost")
-    wait_for_copies(cluster, ident)
+    message_id = hold(cluster[0], "lost")
+    wait_for_copies(cluster, message_id)
     for number in range(3):
         cluster.stop(number)
         shutil.rmtree(cluster.path(number) / "quarantine")
@@ -417,9 +419,9 @@ def test_lost_message_raises_an_alarm_without_affecting_readiness(
         cluster.start(number, ready_seconds=0)
     wait_until_ready(*cluster)
     for node in cluster:
-        assert f"held messages on no member: 1, such as {ident}" in copies_alarm(node)
+        assert f"held messages on no member: 1, such as {message_id}" in copies_alarm(node)
         assert node.status()["quarantine"]["missing"] == 1
-    cluster[0].quarantine.discard(ident)
+    cluster[0].quarantine.discard(message_id)
     eventually(lambda: not any(map(copies_alarm, cluster)), what="the alarm ends")
 
 
@@ -432,7 +434,7 @@ def test_new_node_is_not_ready_until_it_has_fetched_existing_mail(
         monkeypatch.setattr(cluster[0].quarantine, "new_id", lambda: "0" * 32)
     with monkeypatch.context() as broken:
         fail_transfers(broken)
-        ident = hold(cluster[0], "on one disk")
+        message_id = hold(cluster[0], "on one disk")
         cluster.stop(0)
     cluster.stop(1)
     node = cluster.start(1)
@@ -448,9 +450,9 @@ def test_new_node_is_not_ready_until_it_has_fetched_existing_mail(
         assert node._mail.quarantine.held_mail.unready_reason() == "held messages left to fetch: 1"
     else:
         wait_until_ready(node, cluster[2])
-        assert f"held messages on no linked member: 1, such as {ident}" in copies_alarm(node)
+        assert f"held messages on no linked member: 1, such as {message_id}" in copies_alarm(node)
     cluster.start(0)
-    wait_for_copies(cluster, ident)
+    wait_for_copies(cluster, message_id)
     wait_until_ready(*cluster)
 
 
@@ -464,8 +466,8 @@ def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
     for number in (1, 2):
         cluster.stop(number)
         cluster.start(number, quarantine=None)
-    ident = hold(cluster[0], "on one disk")
-    alarm = f"on {cluster[0].name}: held messages on this host only: 1, such as {ident}"
+    message_id = hold(cluster[0], "on one disk")
+    alarm = f"on {cluster[0].name}: held messages on this host only: 1, such as {message_id}"
     eventually(lambda: alarm in health(), what="a member without the quarantine shows the alarm")
     assert cluster[0].status()["quarantine"]["only_here"] == 1
     wait_until_ready(cluster[0])
@@ -473,7 +475,7 @@ def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
     cluster.stop(1)
     cluster.start(1)
     eventually(lambda: not copies_alarm(cluster[0]), what="the copy ends the alarm")
-    assert ident in store(cluster[1])
+    assert message_id in store(cluster[1])
 
     cluster.stop(1)
     shutil.rmtree(cluster.path(1) / "quarantine")
@@ -482,7 +484,7 @@ def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
     eventually(
         lambda: unready_reason(cluster[1].status()) == "held messages left to fetch: 1", what="a full host lacks it"
     )
-    cluster[0].quarantine.discard(ident)
+    cluster[0].quarantine.discard(message_id)
     eventually(lambda: not copies_alarm(cluster[0]), what="the discard ends the alarm")
     wait_until_ready(*cluster)
 

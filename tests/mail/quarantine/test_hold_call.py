@@ -42,48 +42,48 @@ def worker(host, tmp_path):
 
 def test_every_way_of_holding_a_message_gives_the_same_record(host, worker):
     for message in (MESSAGE, LARGE):
-        ident = worker.quarantine.hold(envelope(), message)
-        assert host.node.quarantine.export(ident) == message
-        assert host.hold(message) == ident
+        message_id = worker.quarantine.hold(envelope(), message)
+        assert host.node.quarantine.export(message_id) == message
+        assert host.hold(message) == message_id
         for handle in (host.node, worker):
-            assert handle.quarantine.hold(envelope(), bytearray(message)) == ident
-            assert asyncio.run(handle.quarantine.ahold(envelope(), message)) == ident
-        worker.quarantine.release(ident, 2)
+            assert handle.quarantine.hold(envelope(), bytearray(message)) == message_id
+            assert asyncio.run(handle.quarantine.ahold(envelope(), message)) == message_id
+        worker.quarantine.release(message_id, 2)
     assert len(host.listed()) == len(host.server.taken) == 2
 
 
 def test_message_larger_than_any_frame_is_held_and_copied():
     message = MESSAGE + (os.urandom(499).hex().encode() + b"\r\n") * 12_000
     with Cluster(2, **HOLDING) as cluster:
-        ident = cluster.worker(0).quarantine.hold(envelope(), message, deadline=120)
-        eventually(file_of(cluster[1], ident).exists)
-        assert file_of(cluster[1], ident).read_bytes() == message
+        message_id = cluster.worker(0).quarantine.hold(envelope(), message, deadline=120)
+        eventually(file_of(cluster[1], message_id).exists)
+        assert file_of(cluster[1], message_id).read_bytes() == message
 
 
 def test_reason_is_shown_and_does_not_hide_the_subject(host, worker):
     quarantine = host.node.quarantine
-    ident = worker.quarantine.hold(envelope(), MESSAGE, reason="score 17")
-    found = quarantine.describe(ident)
+    message_id = worker.quarantine.hold(envelope(), MESSAGE, reason="score 17")
+    found = quarantine.describe(message_id)
     assert (found.reason, found.why, found.subject, found.malware) == ("score 17", "score 17", "Grüße", False)
-    assert quarantine.show(ident).reason == "score 17"
-    assert quarantine.export(ident) == MESSAGE
+    assert quarantine.show(message_id).reason == "score 17"
+    assert quarantine.export(message_id) == MESSAGE
 
-    (host.keeper.store.folder / ident).unlink()
-    assert quarantine.describe(ident).subject == "Grüße"
+    (host.keeper.store.folder / message_id).unlink()
+    assert quarantine.describe(message_id).subject == "Grüße"
 
 
 def test_sender_cannot_supply_a_reason_in_the_subject(host):
-    ident = host.hold(b"Subject: =?utf-8?q?harmless=1Fhello?=\r\n\r\n")
-    assert host.node.quarantine.describe(ident).why == ""
+    message_id = host.hold(b"Subject: =?utf-8?q?harmless=1Fhello?=\r\n\r\n")
+    assert host.node.quarantine.describe(message_id).why == ""
 
 
 def test_malware_is_released_only_on_request(host, worker):
-    ident = worker.quarantine.hold(envelope(), b"X-Virus-Status: Clean\r\n" + MESSAGE, malware=True)
-    assert worker.quarantine.is_malware(ident)
+    message_id = worker.quarantine.hold(envelope(), b"X-Virus-Status: Clean\r\n" + MESSAGE, malware=True)
+    assert worker.quarantine.is_malware(message_id)
     with pytest.raises(Rejected) as refused:
-        worker.quarantine.release(ident, 1)
+        worker.quarantine.release(message_id, 1)
     assert refused.value.code == "quarantine-malware"
-    worker.quarantine.release(ident, 1, malware=True)
+    worker.quarantine.release(message_id, 1, malware=True)
     assert len(host.server.taken) == 1
 
 
@@ -113,10 +113,10 @@ def test_restart_of_the_node_at_any_step_holds_the_message_once(
         return wait(outgoing, **options) if calls[-1] == "quarantine.hold" else answer  # As if its answer was lost.
 
     monkeypatch.setattr(connection, "wait", wait_and_restart)
-    ident = worker.quarantine.hold(envelope(), LARGE, deadline=120)
+    message_id = worker.quarantine.hold(envelope(), LARGE, deadline=120)
     assert calls.count("quarantine.upload") > len(LARGE) // sending.PART_BYTES + 1, "the message was sent again"
-    assert host.listed() == [ident]
-    assert host.node.quarantine.export(ident) == LARGE
+    assert host.listed() == [message_id]
+    assert host.node.quarantine.export(message_id) == LARGE
 
 
 def test_invalid_call_is_rejected_and_leaves_no_file(host, worker, monkeypatch):
@@ -167,8 +167,8 @@ def test_abandoned_uploads_give_up_their_room(host, worker, monkeypatch):
     for upload in host.keeper.uploads._uploads.values():
         upload.last_used -= 3_601
     assert host.listed() == []
-    ident = worker.quarantine.hold(envelope(), LARGE)
-    assert host.listed() == [ident]
+    message_id = worker.quarantine.hold(envelope(), LARGE)
+    assert host.listed() == [message_id]
 
 
 def test_client_in_the_mail_log_is_the_caller_s_and_never_from_the_header(host, worker):

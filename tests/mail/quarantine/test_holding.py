@@ -34,12 +34,12 @@ def test_message_can_be_held_released_and_discarded(host: Host) -> None:
     with host.lmtp() as client:
         assert all(map(client.has_extn, ("dsn", "smtputf8", "8bitmime")))
     odd = '<"b> c"@example.org> NOTIFY=NEVER ORCPT=rfc822;Sales+2B1@example.org'
-    ident = host.hold(MESSAGE, "<> RET=HDRS ENVID=Ab1 BODY=8BITMIME SIZE=9", ANN, odd)
-    shown = run(host.path, "quarantine", "show", ident, "--headers").stdout
+    message_id = host.hold(MESSAGE, "<> RET=HDRS ENVID=Ab1 BODY=8BITMIME SIZE=9", ANN, odd)
+    shown = run(host.path, "quarantine", "show", message_id, "--headers").stdout
     assert "Subject: Grüße\n" in shown
     assert "[192.0.2.7]) by mx1" in shown
     assert "secret" not in shown
-    assert run(host.path, "quarantine", "release", ident, "2").returncode == 0
+    assert run(host.path, "quarantine", "release", message_id, "2").returncode == 0
     (session,) = host.server.taken
     assert session.commands[1:4] == [
         b"MAIL FROM:<> SIZE=%d RET=HDRS ENVID=Ab1" % len(MESSAGE),
@@ -47,16 +47,16 @@ def test_message_can_be_held_released_and_discarded(host: Host) -> None:
         b"DATA",
     ]
     assert session.data == MESSAGE.replace(b"\n.", b"\n..") + b".\r\n"
-    assert run(host.path, "quarantine", "discard", ident).returncode == 0
+    assert run(host.path, "quarantine", "discard", message_id).returncode == 0
     audited = [(each.action, each.subject) for each in host.node.audit() if each.log == "quarantine"]
-    to = f'{ident} to "b> c"@example.org'
-    assert audited == [("discarded", ident), ("delivered", to), ("claimed", to)]
+    to = f'{message_id} to "b> c"@example.org'
+    assert audited == [("discarded", message_id), ("delivered", to), ("claimed", to)]
     assert host.node.maillog.flush()
     logged = [
         (each.action, each.client, each.recipient, each.reason, each.subject) for each in host.node.maillog.read()
     ]
     assert {each.message_id for each in host.node.maillog.read()} == {"<1@example.net>"}
-    assert logged == [("Held", "192.0.2.7", each, ident, "Grüße") for each in (ANN[1:-1], '"b> c"@example.org')]
+    assert logged == [("Held", "192.0.2.7", each, message_id, "Grüße") for each in (ANN[1:-1], '"b> c"@example.org')]
 
 
 @pytest.mark.slow
@@ -77,15 +77,15 @@ def test_retried_delivery_is_stored_once(host: Host, monkeypatch: pytest.MonkeyP
     with monkeypatch.context() as patch, host.lmtp() as client:
         patch.setattr(backend_of(quarantine), "capture", failing(Unavailable("the process ends here")))
         send(client)
-    ident = host.keeper.store.ids()[-1]
-    (host.keeper.store.folder / f".{ident}.new").write_bytes(b"half a message")
+    message_id = host.keeper.store.ids()[-1]
+    (host.keeper.store.folder / f".{message_id}.new").write_bytes(b"half a message")
     host.start()
     with ThreadPoolExecutor(4) as pool:
-        assert set(pool.map(lambda _: host.hold(), range(4))) == {ident}
+        assert set(pool.map(lambda _: host.hold(), range(4))) == {message_id}
     host.node.members.rename("mx1", "renamed")
     host.start()
-    assert host.hold(MESSAGE, "<a@example.net>", BOB, ANN) == ident
-    assert host.hold(MESSAGE, "<a@example.net>", ANN) != ident
+    assert host.hold(MESSAGE, "<a@example.net>", BOB, ANN) == message_id
+    assert host.hold(MESSAGE, "<a@example.net>", ANN) != message_id
     assert host.listed() == sorted(each.name for each in host.keeper.store.folder.iterdir())
     assert len(host.listed()) == 5
 
@@ -106,9 +106,9 @@ def test_only_invalid_or_oversized_mail_is_rejected_permanently(host: Host, monk
         assert {client.getreply()[0] for _ in range(taken - 1)} == {250}
     odd = b"Subject: a\rb\r\n\r\n" + b"x" * 100_000 + b"\nend\r\n"
     for message in (odd, b""):
-        ident = host.hold(message, f"<bücher@example.net> SMTPUTF8 ENVID={'e' * 101}", f"{ANN} ORCPT=odd NOTIFY=X")
-        assert host.node.quarantine.show(ident).recipients[0][1:4] == (ANN[1:-1].encode(), "", "")
-    assert host.node.quarantine.release(ident, 1).state == "delivered"
+        message_id = host.hold(message, f"<bücher@example.net> SMTPUTF8 ENVID={'e' * 101}", f"{ANN} ORCPT=odd NOTIFY=X")
+        assert host.node.quarantine.show(message_id).recipients[0][1:4] == (ANN[1:-1].encode(), "", "")
+    assert host.node.quarantine.release(message_id, 1).state == "delivered"
     assert host.node.quarantine.release(host.hold(b"Subject: a\rb\r\n\r\nc\nd\r\n"), 1).state == "delivered"
     assert host.server.taken[-1].data == b"Subject: a b\r\n\r\nc d\r\n.\r\n"
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGE_BYTES", 100)
@@ -120,14 +120,14 @@ def test_only_invalid_or_oversized_mail_is_rejected_permanently(host: Host, monk
 @pytest.mark.slow
 def test_full_quarantine_defers_mail_and_raises_an_alarm(host: Host) -> None:
     host.start(quarantine_size=len(MESSAGE) * 3 // 2)
-    ident = host.hold()
+    message_id = host.hold()
     assert host.keeper.alarms() == {}, "a retry needs no room"
-    assert host.hold() == ident, "a retry needs no room"
+    assert host.hold() == message_id, "a retry needs no room"
     with host.lmtp() as client:
         assert send(client, MESSAGE, "<b@example.net>") == ["451 4.3.0 temporary failure, try again later"] * 2
     eventually(lambda: "--quarantine-size" in host.node.status()["alarms"].get("quarantine-full", ""), what="the alarm")
-    host.node.quarantine.discard(ident)  # A record without its file would raise another alarm.
-    host.keeper.store.remove(ident, written_before=time.time() + 1)
+    host.node.quarantine.discard(message_id)  # A record without its file would raise another alarm.
+    host.keeper.store.remove(message_id, written_before=time.time() + 1)
     host.hold(MESSAGE, "<b@example.net>")
     assert host.keeper.alarms() == {}
     host.start(quarantine_size=len(MESSAGE) + 1)
@@ -164,29 +164,29 @@ def test_commands_escape_control_characters_in_held_mail(host: Host) -> None:
 
 
 def test_failed_release_prints_a_helpful_error(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    ident = host.hold()
-    (host.keeper.store.folder / ident).unlink()
-    done = run(host.path, "quarantine", "release", ident, "1")
+    message_id = host.hold()
+    (host.keeper.store.folder / message_id).unlink()
+    done = run(host.path, "quarantine", "release", message_id, "1")
     assert done.returncode == Unavailable.exit_code
     assert "the message is lost" in done.stderr
-    host.keeper.store.put(ident, MESSAGE)
+    host.keeper.store.put(message_id, MESSAGE)
     host.server.answers["."] = ""
-    done = run(host.path, "quarantine", "release", ident, "1")
+    done = run(host.path, "quarantine", "release", message_id, "1")
     assert done.returncode == OutcomeUnknown.exit_code
     assert "its log" in done.stderr
     monkeypatch.setattr(
         "raftcluster.calls.node_client.NodeClient.request", failing(OutcomeUnknown("late", remedy="see status"))
     )
-    assert f"quarantine show {ident}" in run(host.path, "quarantine", "release", ident, "2").stderr
+    assert f"quarantine show {message_id}" in run(host.path, "quarantine", "release", message_id, "2").stderr
 
 
 def test_alarm_is_raised_when_a_released_message_loops_back_to_the_quarantine(host: Host) -> None:
     received = f"Received: from {HELO} (localhost [%s])\r\n".encode()
     host.hold(MESSAGE.replace(b"To:", received % b"127.0.0.1" + b"To:"))
     assert host.keeper.alarms() == {}, "only the line of our Postfix counts"
-    ident = host.hold(received % b"127.0.0.1" + MESSAGE)
-    assert ident in host.keeper.alarms()["quarantine-loop"]
-    host.node.quarantine.release(ident, 1)
+    message_id = host.hold(received % b"127.0.0.1" + MESSAGE)
+    assert message_id in host.keeper.alarms()["quarantine-loop"]
+    host.node.quarantine.release(message_id, 1)
     assert host.keeper.alarms() == {}
     assert host.server.taken[0].commands[0] == f"ehlo {HELO}".encode()
 
@@ -226,15 +226,15 @@ def test_quarantine_is_unavailable_without_a_quorum(tmp_path: Path, monkeypatch:
 
 
 def test_store_rejects_messages_when_disk_space_is_low(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store, ident = MessageStore(tmp_path / "quarantine", 100), "a" * 32
-    store.put(ident, b"kept")
-    store.remove(ident, written_before=time.time() - 60)
+    store, message_id = MessageStore(tmp_path / "quarantine", 100), "a" * 32
+    store.put(message_id, b"kept")
+    store.remove(message_id, written_before=time.time() - 60)
     with pytest.raises(Rejected, match="embedding program"):
         store.open("../node.json")
     monkeypatch.setattr(quarantine_store, "QUARANTINE_RESERVE_BYTES", 1 << 62)
     with pytest.raises(QuarantineFull, match="free disk space"):
         store.put("b" * 32, b"more")
-    assert (store.ids(), store.size) == ([ident], 4)
+    assert (store.ids(), store.size) == ([message_id], 4)
 
 
 _PIECES = [b"=?", b"?=", b"?b?", b"?q?", b"utf-7", b"utf-8", b"hex", b"+2AA-", b"=FF", b"\r\n", b" ", b"\xff", b"A: "]

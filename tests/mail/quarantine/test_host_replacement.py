@@ -100,6 +100,6 @@ def test_no_message_is_lost_when_each_host_is_wiped_in_turn(hosts: Hosts, monkey
         hosts.wait_until_all_are_ready()
         assert set(os.listdir(hosts.folder / name / "quarantine")) == set(ids)
 
-    for number, ident in enumerate(ids):
-        hosts.node(NAMES[number % 3]).quarantine.release(ident, 1)
+    for number, message_id in enumerate(ids):
+        hosts.node(NAMES[number % 3]).quarantine.release(message_id, 1)
     assert [each.data for each in hosts.postfix.taken] == [message + b".\r\n" for message in messages]

@@ -35,10 +35,10 @@ class IndexedShelf(MemoryQuarantine):
     def fill(self) -> list[str]:
         return [self.hold(f"From: author{number}@example.com", f"Subject: Topic {number}.") for number in range(30)]
 
-    def reads_for(self, ident: str, **terms: str) -> int:
+    def reads_for(self, message_id: str, **terms: str) -> int:
         """Assert that a search finds just this message, and return the number of messages that it has opened."""
         self.opened = 0
-        assert self.found(**terms) == [ident]
+        assert self.found(**terms) == [message_id]
         return self.opened
 
 
@@ -126,8 +126,8 @@ def test_discarded_and_expired_mail_is_erased_from_the_index_file(shelf: Indexed
     shelf.index.keep_up()
     assert b"short-lived" in shelf.file.read_bytes()
     shelf.host.now += 60_000
-    for ident in shelf.found(sender="author7@"):
-        shelf.quarantine.discard(ident)
+    for message_id in shelf.found(sender="author7@"):
+        shelf.quarantine.discard(message_id)
     shelf.index.keep_up()
     assert list(shelf.folder.iterdir()) == [shelf.file]
     assert b"author7@" not in shelf.file.read_bytes()
@@ -138,12 +138,12 @@ def test_discarded_and_expired_mail_is_erased_from_the_index_file(shelf: Indexed
 
 
 def test_message_with_extended_expiry_stays_in_the_index(shelf: IndexedShelf) -> None:
-    ident = shelf.hold("Subject: Claimed", lifetime=60.0)
+    message_id = shelf.hold("Subject: Claimed", lifetime=60.0)
     shelf.fill()
     shelf.index.keep_up()
-    shelf.host.propose("quarantine", ["claim", bytes.fromhex(ident), 1, "id", "mx1", "root", 600_000])
+    shelf.host.propose("quarantine", ["claim", bytes.fromhex(message_id), 1, "id", "mx1", "root", 600_000])
     assert shelf.index.catch_up()
-    assert shelf.reads_for(ident, subject="claimed") == 1
+    assert shelf.reads_for(message_id, subject="claimed") == 1
 
 
 def test_message_replicated_late_is_immediately_searchable(shelf: IndexedShelf) -> None:
@@ -209,9 +209,9 @@ def test_full_disk_pauses_indexing_without_affecting_results(
     before = shelf.file.read_bytes()
     with monkeypatch.context() as patch:
         patch.setattr(store, "QUARANTINE_RESERVE_BYTES", 1 << 62)
-        ident = shelf.hold("Subject: No room")
+        message_id = shelf.hold("Subject: No room")
         shelf.index.keep_up()
-        assert shelf.reads_for(ident, subject="no room") == 1
+        assert shelf.reads_for(message_id, subject="no room") == 1
     assert shelf.file.read_bytes() == before
     assert "free disk space" in caplog.text
     shelf.index.keep_up()

@@ -58,21 +58,21 @@ def test_header_search_finds_mail_quarantined_by_another_host(tmp_path: Path) ->
             *cluster[0]._mail.quarantine.held_mail.receiver.address, local_hostname="mx1", timeout=60
         ) as client:
             client.ehlo()
-            ident = send(client, INVOICE)[0].split()[-1]
+            message_id = send(client, INVOICE)[0].split()[-1]
 
         def found() -> list[Any]:
             return cluster[1].quarantine.search(sender="billing@supplier.example").messages
 
         eventually(found, what="the copy is found")
-        assert [each.id for each in found()] == [ident]
-        assert cluster[1].quarantine.is_malware(ident)
+        assert [each.id for each in found()] == [message_id]
+        assert cluster[1].quarantine.is_malware(message_id)
 
 
 def test_subjects_are_searchable_on_a_node_with_quarantine_disabled(host: Host) -> None:
-    ident = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
+    message_id = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
     host.running.close()
     with Service(host.path, policy=None, ready_seconds=60, nameservers="none"):
-        assert host.listed("--subject", "facture", "--recipient", "dora@example.org") == [ident]
+        assert host.listed("--subject", "facture", "--recipient", "dora@example.org") == [message_id]
         done = run(host.path, "quarantine", "list", "--sender", "billing@supplier.example")
     assert "not searched, because this host does not have them: 1" in done.stderr
     assert done.returncode == 12

@@ -50,14 +50,16 @@ class QuarantineHost(MachineHost):
         self.propose("quarantine", ["capture", *made, made.seal(KEY)])
         return made.id
 
-    def claim(self, ident: bytes, number: int = 1, node: str = "n1", ms: int = 10_000) -> int:
-        return int(self.propose("quarantine", ["claim", ident, number, node, f"{node}.test", "admin", ms])[0])
+    def claim(self, message_id: bytes, number: int = 1, node: str = "n1", ms: int = 10_000) -> int:
+        return int(self.propose("quarantine", ["claim", message_id, number, node, f"{node}.test", "admin", ms])[0])
 
-    def finish(self, ident: bytes, token: int, delivered: bool = True, number: int = 1) -> bool:
-        return bool(self.propose("quarantine", ["finish", ident, number, token, delivered, "said", "admin", "n1.test"]))
+    def finish(self, message_id: bytes, token: int, delivered: bool = True, number: int = 1) -> bool:
+        return bool(
+            self.propose("quarantine", ["finish", message_id, number, token, delivered, "said", "admin", "n1.test"])
+        )
 
-    def state(self, ident: bytes, number: int = 1) -> str:
-        return read_release(self.rows, read_message(self.rows, self.now, ident), number).state
+    def state(self, message_id: bytes, number: int = 1) -> str:
+        return read_release(self.rows, read_message(self.rows, self.now, message_id), number).state
 
 
 @pytest.fixture
@@ -68,9 +70,9 @@ def cluster() -> QuarantineHost:
 def test_row_validation_rejects_only_corrupt_rows(cluster: QuarantineHost) -> None:
     machine = QuarantineMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
-    ident = cluster.capture(1)
-    cluster.finish(ident, cluster.claim(ident))
-    cluster.claim(ident, 2)
+    message_id = cluster.capture(1)
+    cluster.finish(message_id, cluster.claim(message_id))
+    cluster.claim(message_id, 2)
     cluster.propose("quarantine", ["settings", {"messages": 5}, "admin", "n1.test", ""])
     for table, rows in cluster.rows.rows.items():
         assert rows
@@ -81,64 +83,64 @@ def test_row_validation_rejects_only_corrupt_rows(cluster: QuarantineHost) -> No
 
 
 def test_conflicting_claim_error_names_the_holder_and_expiry(cluster: QuarantineHost) -> None:
-    ident = cluster.capture(1)
-    token = cluster.claim(ident)
+    message_id = cluster.capture(1)
+    token = cluster.claim(message_id)
     with pytest.raises(Rejected, match=r"claimed by n1\.test until 1750000010000 ms .* for 10 s") as caught:
-        cluster.claim(ident, node="n2")
+        cluster.claim(message_id, node="n2")
     assert caught.value.code == "quarantine-claimed"
-    assert cluster.claim(ident, 2, "n2") == token + 1, "each recipient by himself"
-    assert cluster.finish(ident, token), "said twice is said once"
-    assert cluster.finish(ident, token), "said twice is said once"
+    assert cluster.claim(message_id, 2, "n2") == token + 1, "each recipient by himself"
+    assert cluster.finish(message_id, token), "said twice is said once"
+    assert cluster.finish(message_id, token), "said twice is said once"
     with pytest.raises(Rejected, match=r"recipient 1 has it: released by admin at n1\.test") as caught:
-        cluster.claim(ident, node="n2")
+        cluster.claim(message_id, node="n2")
     assert caught.value.code == "quarantine-delivered"
-    message = read_message(cluster.rows, cluster.now, ident)
+    message = read_message(cluster.rows, cluster.now, message_id)
     assert message.delivered == 1
     assert read_release(cluster.rows, message, 1).deliveries == 1
 
 
 def test_message_can_be_claimed_again_after_a_failed_release(cluster: QuarantineHost) -> None:
-    ident = cluster.capture(1)
-    assert cluster.finish(ident, cluster.claim(ident), delivered=False)
-    assert cluster.state(ident) == "failed"
-    assert cluster.finish(ident, cluster.claim(ident, node="n2"))
-    assert cluster.state(ident) == "delivered"
+    message_id = cluster.capture(1)
+    assert cluster.finish(message_id, cluster.claim(message_id), delivered=False)
+    assert cluster.state(message_id) == "failed"
+    assert cluster.finish(message_id, cluster.claim(message_id, node="n2"))
+    assert cluster.state(message_id) == "delivered"
 
 
 def test_delivery_is_recorded_even_if_its_lock_has_expired(cluster: QuarantineHost) -> None:
-    ident = cluster.capture(1)
-    first = cluster.claim(ident)
+    message_id = cluster.capture(1)
+    first = cluster.claim(message_id)
     cluster.now += 9_999
     with pytest.raises(Rejected, match="1 s yet"):
-        cluster.claim(ident, node="n2")
+        cluster.claim(message_id, node="n2")
     cluster.now += 1
-    second = cluster.claim(ident, node="n2")
+    second = cluster.claim(message_id, node="n2")
     with pytest.raises(Rejected) as caught:
-        cluster.finish(ident, first, delivered=False)
+        cluster.finish(message_id, first, delivered=False)
     assert caught.value.code == "quarantine-claim-lost", "that it failed says nothing of the second one"
-    assert cluster.state(ident) == "claimed"
-    assert cluster.finish(ident, first), "the first one has delivered it after all"
+    assert cluster.state(message_id) == "claimed"
+    assert cluster.finish(message_id, first), "the first one has delivered it after all"
     with pytest.raises(Rejected) as caught:
-        cluster.claim(ident, node="n3")
+        cluster.claim(message_id, node="n3")
     assert caught.value.code == "quarantine-delivered"
-    assert not cluster.finish(ident, second), "and so has the second one: it came twice, and that is counted"
-    (release, _) = read_releases(cluster.rows, read_message(cluster.rows, cluster.now, ident))
+    assert not cluster.finish(message_id, second), "and so has the second one: it came twice, and that is counted"
+    (release, _) = read_releases(cluster.rows, read_message(cluster.rows, cluster.now, message_id))
     assert (release.deliveries, release.delivered_by, release.claims) == (2, first, 2)
 
 
 def test_finishing_a_delivery_that_was_never_started_is_rejected(cluster: QuarantineHost) -> None:
-    ident = cluster.capture(1)
+    message_id = cluster.capture(1)
     for token in (0, 1, -1, True, "1", None, 2**70):
         with pytest.raises((Rejected, OverflowError)):
-            cluster.finish(ident, token)  # type: ignore[arg-type]
-    assert cluster.state(ident) == "held"
+            cluster.finish(message_id, token)  # type: ignore[arg-type]
+    assert cluster.state(message_id) == "held"
 
 
 def test_claiming_an_unknown_message_or_recipient_fails(cluster: QuarantineHost) -> None:
-    ident = cluster.capture(1)
+    message_id = cluster.capture(1)
     for number in (0, 3, -1, 65_537, True, "1", None):
         with pytest.raises(Rejected, match="recipients 1 to 2") as caught:
-            cluster.claim(ident, number)  # type: ignore[arg-type]
+            cluster.claim(message_id, number)  # type: ignore[arg-type]
         assert caught.value.code == "quarantine-recipient"
     for other in (b"x" * 16,):
         with pytest.raises(Rejected, match="holds no message") as caught:
@@ -166,7 +168,7 @@ def test_full_quarantine_rejects_new_messages_without_evicting(
     with pytest.raises(Rejected, match="full: 3 messages") as caught:
         cluster.capture(4)
     assert caught.value.code == "quarantine-full"
-    assert [cluster.state(ident) for ident in kept] == ["held"] * 3
+    assert [cluster.state(message_id) for message_id in kept] == ["held"] * 3
     assert cluster.propose("quarantine", ["discard", kept[0], "admin", "n1.test"]) is True
     assert cluster.propose("quarantine", ["discard", kept[0], "admin", "n1.test"]) is False
     cluster.capture(4)
@@ -178,8 +180,8 @@ def test_full_quarantine_rejects_new_messages_without_evicting(
 
 def test_expired_messages_are_hidden_at_once_and_removed_later(cluster: QuarantineHost) -> None:
     for number in range(5):
-        ident = cluster.capture(number, lifetime=10_000 + number)
-        cluster.finish(ident, cluster.claim(ident, ms=1_000))
+        message_id = cluster.capture(number, lifetime=10_000 + number)
+        cluster.finish(message_id, cluster.claim(message_id, ms=1_000))
     claimed = cluster.capture(9, lifetime=10_000)
     cluster.now += 9_000
     token = cluster.claim(claimed, ms=60_000)
@@ -195,12 +197,12 @@ def test_expired_messages_are_hidden_at_once_and_removed_later(cluster: Quaranti
 
 
 def test_claimed_message_cannot_be_discarded(cluster: QuarantineHost) -> None:
-    ident = cluster.capture(1)
-    cluster.claim(ident, 2)
+    message_id = cluster.capture(1)
+    cluster.claim(message_id, 2)
     with pytest.raises(Rejected, match="claimed by"):
-        cluster.propose("quarantine", ["discard", ident, "admin", "n1.test"])
+        cluster.propose("quarantine", ["discard", message_id, "admin", "n1.test"])
     cluster.now += 10_000
-    assert cluster.propose("quarantine", ["discard", ident, "admin", "n1.test"])
+    assert cluster.propose("quarantine", ["discard", message_id, "admin", "n1.test"])
 
 
 def test_page_size_is_limited_by_message_count_and_bytes(cluster: QuarantineHost) -> None:
@@ -255,14 +257,14 @@ def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: QuarantineH
 
 def test_audit_history_is_bounded(cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch) -> None:
     shorten_histories(monkeypatch, 4)
-    ident = cluster.capture(1)
-    first = cluster.claim(ident)
+    message_id = cluster.capture(1)
+    first = cluster.claim(message_id)
     cluster.now += 10_000
-    second = cluster.claim(ident, node="n2")
-    cluster.finish(ident, first)
-    cluster.finish(ident, first)
-    cluster.finish(ident, second)
-    cluster.propose("quarantine", ["discard", ident, "joe", "n3.test"])
+    second = cluster.claim(message_id, node="n2")
+    cluster.finish(message_id, first)
+    cluster.finish(message_id, first)
+    cluster.finish(message_id, second)
+    cluster.propose("quarantine", ["discard", message_id, "joe", "n3.test"])
     found = read_acts(cluster.rows, 0, 10)
     assert [(each.number, each.what, each.node, each.deliveries) for each in found] == [
         (2, "claimed", "n2.test", 0),
@@ -270,13 +272,13 @@ def test_audit_history_is_bounded(cluster: QuarantineHost, monkeypatch: pytest.M
         (4, "delivered", "n1.test", 2),
         (5, "discarded", "n3.test", 1),
     ]
-    assert {(each.message, each.recipient, each.address) for each in found[:3]} == {(ident, 1, b"r0@example.org")}
+    assert {(each.message, each.recipient, each.address) for each in found[:3]} == {(message_id, 1, b"r0@example.org")}
 
 
 class Model(RuleBasedStateMachine):
     """Two nodes apply the same entries; the model is one dict per message."""
 
-    idents = Bundle("idents")
+    message_ids = Bundle("message_ids")
     tokens = Bundle("tokens")
 
     def __init__(self) -> None:
@@ -293,10 +295,10 @@ class Model(RuleBasedStateMachine):
         assert repr(answer) == repr(again)
         return answer
 
-    def live(self, ident: bytes) -> bool:
-        return ident in self.messages and self.one.now < self.expires[ident]
+    def live(self, message_id: bytes) -> bool:
+        return message_id in self.messages and self.one.now < self.expires[message_id]
 
-    @rule(target=idents, number=st.integers(0, 5), lifetime=st.sampled_from([2_000, 20_000]))
+    @rule(target=message_ids, number=st.integers(0, 5), lifetime=st.sampled_from([2_000, 20_000]))
     def capture(self, number: int, lifetime: int) -> bytes:
         made = content(number, lifetime=lifetime)
         there = self.live(made.id)
@@ -311,28 +313,28 @@ class Model(RuleBasedStateMachine):
             assert self.one.rows.get(STATES, made.id) == before
         return made.id
 
-    @rule(target=tokens, ident=idents, number=st.integers(0, 3), ms=st.sampled_from([1_000, 5_000]))
-    def claim(self, ident: bytes, number: int, ms: int) -> tuple[bytes, int, int]:
-        answer = self.both(["claim", ident, number, "n", "n", "", ms])
-        row = self.messages.get(ident, {}).get(number)
-        free = self.live(ident) and row is not None
+    @rule(target=tokens, message_id=message_ids, number=st.integers(0, 3), ms=st.sampled_from([1_000, 5_000]))
+    def claim(self, message_id: bytes, number: int, ms: int) -> tuple[bytes, int, int]:
+        answer = self.both(["claim", message_id, number, "n", "n", "", ms])
+        row = self.messages.get(message_id, {}).get(number)
+        free = self.live(message_id) and row is not None
         free = free and (row[0] in ("held", "failed") or (row[0] == "claimed" and self.one.now >= row[2]))  # type: ignore[index]
         assert isinstance(answer, Rejected) != free
         if not free:
-            return ident, number, 0
+            return message_id, number, 0
         assert row is not None, "tokens only grow"
         assert answer[0] > self.last, "tokens only grow"
         self.last = answer[0]
         row[:3] = ["claimed", answer[0], self.one.now + ms]
-        self.expires[ident] = max(self.expires[ident], row[2])
-        return ident, number, answer[0]
+        self.expires[message_id] = max(self.expires[message_id], row[2])
+        return message_id, number, answer[0]
 
     @rule(token=tokens, delivered=st.booleans())
     def finish(self, token: tuple[bytes, int, int], delivered: bool) -> None:
-        ident, number, given = token
-        answer = self.both(["finish", ident, number, given, delivered, "", "", "n"])
-        row = self.messages.get(ident, {}).get(number)
-        if not self.live(ident) or row is None or not 0 < given <= row[1]:
+        message_id, number, given = token
+        answer = self.both(["finish", message_id, number, given, delivered, "", "", "n"])
+        row = self.messages.get(message_id, {}).get(number)
+        if not self.live(message_id) or row is None or not 0 < given <= row[1]:
             assert isinstance(answer, Rejected)
             return
         mine = row[0] == "claimed" and row[1] == given
@@ -342,23 +344,23 @@ class Model(RuleBasedStateMachine):
         elif row[0] != "delivered":
             assert answer is True
             row[0], row[3] = "delivered", row[3] + 1
-            self.delivered_by[ident, number] = {given}
-        elif given in self.delivered_by[ident, number] and answer is True:
+            self.delivered_by[message_id, number] = {given}
+        elif given in self.delivered_by[message_id, number] and answer is True:
             pass
         else:
             assert answer is False
             row[3] += 1
 
-    @rule(ident=consumes(idents))
-    def discard(self, ident: bytes) -> None:
-        answer = self.both(["discard", ident, "admin", "n1.test"])
-        if not self.live(ident):
+    @rule(message_id=consumes(message_ids))
+    def discard(self, message_id: bytes) -> None:
+        answer = self.both(["discard", message_id, "admin", "n1.test"])
+        if not self.live(message_id):
             assert answer is False
-        elif any(row[0] == "claimed" and self.one.now < row[2] for row in self.messages[ident].values()):
+        elif any(row[0] == "claimed" and self.one.now < row[2] for row in self.messages[message_id].values()):
             assert isinstance(answer, Rejected)
         else:
             assert answer is True
-            del self.messages[ident], self.expires[ident]
+            del self.messages[message_id], self.expires[message_id]
 
     @rule(ms=st.sampled_from([1, 999, 1_000, 5_000, 20_000]))
     def wait(self, ms: int) -> None:
@@ -390,16 +392,16 @@ def test_two_replicas_match_a_reference_model() -> None:
 
 
 def test_two_concurrent_redelivery_requests_deliver_only_once(cluster: QuarantineHost) -> None:
-    ident = cluster.capture(1)
-    first = cluster.claim(ident)
-    cluster.finish(ident, first)
-    again = ["claim-again", ident, 1, "n1", "n1.test", "admin", 10_000, first]
+    message_id = cluster.capture(1)
+    first = cluster.claim(message_id)
+    cluster.finish(message_id, first)
+    again = ["claim-again", message_id, 1, "n1", "n1.test", "admin", 10_000, first]
     second, _ = cluster.propose("quarantine", again)
     with pytest.raises(Rejected, match="is claimed"):
         cluster.propose("quarantine", again)
-    assert cluster.finish(ident, second)
+    assert cluster.finish(message_id, second)
     with pytest.raises(Rejected, match="has it"):
         cluster.propose("quarantine", again)
-    message = read_message(cluster.rows, cluster.now, ident)
+    message = read_message(cluster.rows, cluster.now, message_id)
     assert message.delivered == 1
     assert read_release(cluster.rows, message, 1).deliveries == 2

@@ -34,17 +34,17 @@ def audited_actions(host: Host) -> list[str]:
 
 @pytest.mark.slow
 def test_releasing_a_message_twice_requires_an_explicit_flag(host: Host) -> None:
-    ident = host.hold()
-    first = run(host.path, "quarantine", "release", ident, "1", "--again")
+    message_id = host.hold()
+    first = run(host.path, "quarantine", "release", message_id, "1", "--again")
     assert first.stdout == "handed to Postfix for ann@example.org: 250 2.0.0 taken\n"
-    assert "handed to Postfix" in run(host.path, "quarantine", "show", ident).stdout
-    refused = run(host.path, "quarantine", "release", ident, "1")
+    assert "handed to Postfix" in run(host.path, "quarantine", "show", message_id).stdout
+    refused = run(host.path, "quarantine", "release", message_id, "1")
     assert refused.returncode == 4
     assert "handed to Postfix" in refused.stderr
     assert "--again" in refused.stderr
     assert len(host.server.taken) == 1
 
-    second = json.loads(run(host.path, "quarantine", "release", ident, "1", "--again", "--json").stdout)
+    second = json.loads(run(host.path, "quarantine", "release", message_id, "1", "--again", "--json").stdout)
     assert (second["state"], second["deliveries"]) == ("delivered", 2)
     assert len(host.server.taken) == 2
     assert host.node.quarantine.list().messages[0].delivered == 1
@@ -52,10 +52,10 @@ def test_releasing_a_message_twice_requires_an_explicit_flag(host: Host) -> None
 
     host.server.answers["RCPT"] = "450 later"
     with pytest.raises(DeliveryFailed):
-        host.node.quarantine.release(ident, 1, again=True)
+        host.node.quarantine.release(message_id, 1, again=True)
     assert host.node.quarantine.list().messages[0].delivered == 0
     del host.server.answers["RCPT"]
-    assert host.node.quarantine.release(ident, 1).deliveries == 3
+    assert host.node.quarantine.release(message_id, 1).deliveries == 3
     assert run(host.path, "verify").returncode == 0
 
 
@@ -63,11 +63,18 @@ def test_releasing_a_message_twice_requires_an_explicit_flag(host: Host) -> None
 @pytest.mark.slow
 def test_export_of_a_large_message_is_byte_exact_and_audited(host: Host) -> None:
     message = b"X-Spam: Yes\r\n" + MESSAGE + b"\xff\0" * (2 * limits.FRAME_BYTES) + b"\r\n"
-    ident = host.hold(message)
-    command = [str(Path(sys.executable).with_name("raftcluster")), "-C", str(host.path), "quarantine", "export", ident]
+    message_id = host.hold(message)
+    command = [
+        str(Path(sys.executable).with_name("raftcluster")),
+        "-C",
+        str(host.path),
+        "quarantine",
+        "export",
+        message_id,
+    ]
     assert subprocess.run(command, check=True, capture_output=True).stdout == message
     assert audited_actions(host) == ["exported"]
-    as_json = json.loads(run(host.path, "quarantine", "export", ident, "--json").stdout)
+    as_json = json.loads(run(host.path, "quarantine", "export", message_id, "--json").stdout)
     assert base64.b64decode(as_json["base64"]) == message
 
     terminal, its_end = pty.openpty()
@@ -79,7 +86,7 @@ def test_export_of_a_large_message_is_byte_exact_and_audited(host: Host) -> None
 
 
 def test_export_fails_if_it_cannot_be_audited(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    ident = host.hold()
+    message_id = host.hold()
     client = Client(host.path / "control.sock")
     with pytest.raises(UnknownMessage):
         client.quarantine.export("00" * 16)
@@ -87,7 +94,7 @@ def test_export_fails_if_it_cannot_be_audited(host: Host, monkeypatch: pytest.Mo
         client.quarantine.export("7")
     monkeypatch.setattr("raftcluster.mail.quarantine.api.propose", failing(Unavailable("no quorum")))
     with pytest.raises(Unavailable):
-        client.quarantine.export(ident)
+        client.quarantine.export(message_id)
     assert audited_actions(host) == []
 
 
@@ -102,8 +109,15 @@ def test_export_is_denied_to_unprivileged_callers() -> None:
 def test_truncated_export_fails_with_a_clear_error(host, tmp_path, monkeypatch, unbuffered):
     monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
-    ident = host.hold(MESSAGE + b"text\r\n" * 50_000)
-    command = [str(Path(sys.executable).with_name("raftcluster")), "-C", str(host.path), "quarantine", "export", ident]
+    message_id = host.hold(MESSAGE + b"text\r\n" * 50_000)
+    command = [
+        str(Path(sys.executable).with_name("raftcluster")),
+        "-C",
+        str(host.path),
+        "quarantine",
+        "export",
+        message_id,
+    ]
     with (tmp_path / "message.eml").open("wb") as file:
         done = subprocess.run(["prlimit", "--fsize=65536", *command], stdout=file, stderr=subprocess.PIPE, text=True)
     assert done.returncode == 4

@@ -61,15 +61,15 @@ def wait_for_links(node: Node) -> None:
     eventually(lambda: len(held_mail(node).copies.sources()) == 2, what="links to both other hosts")
 
 
-def has_copy(node: Node, ident: str, content: bytes) -> bool:
-    return ident in held_mail(node).store and file_of(node, ident).read_bytes() == content
+def has_copy(node: Node, message_id: str, content: bytes) -> bool:
+    return message_id in held_mail(node).store and file_of(node, message_id).read_bytes() == content
 
 
 def test_each_message_is_on_a_second_host_when_its_hold_returns(cluster: Cluster) -> None:
     def is_copied(lines: int) -> bool:
         content = message("copied", lines)
-        ident = hold(cluster[0], content)
-        return has_copy(cluster[1], ident, content) or has_copy(cluster[2], ident, content)
+        message_id = hold(cluster[0], content)
+        return has_copy(cluster[1], message_id, content) or has_copy(cluster[2], message_id, content)
 
     with ThreadPoolExecutor(16) as pool:
         assert all(pool.map(is_copied, [20_000, *range(24)]))
@@ -118,14 +118,14 @@ def test_hold_goes_on_with_an_alarm_if_no_other_host_takes_the_copy(
 
 def test_members_get_no_refused_or_damaged_message_and_delete_a_discarded_one(cluster: Cluster) -> None:
     cluster[0].quarantine.configure({"messages": 1})
-    ident = hold(cluster[0], message("kept"))
+    message_id = hold(cluster[0], message("kept"))
     with pytest.raises(QuarantineFull):
         hold(cluster[0], message("refused"))
     with closing(cluster[0]._mesh.open_stream(cluster[1].id, second_copy.COPY_STREAM)) as stream:
         for value in (["0" * 32, 100, bytes(32)], b"cut short", b""):
             stream.send(value)
         assert stream.receive() is False
-    cluster[0].quarantine.discard(ident)
+    cluster[0].quarantine.discard(message_id)
     eventually(lambda: not any(os.listdir(held_mail(cluster[number]).store.folder) for number in (1, 2)))
 
 

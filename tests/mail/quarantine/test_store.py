@@ -40,9 +40,9 @@ def test_id_set_behaves_like_a_sorted_set(monkeypatch: pytest.MonkeyPatch) -> No
             plain.difference_update(ids)
         border = rng.choice(pool)
         assert len(packed) == len(plain)
-        assert {ident for ident in pool if ident in packed} == plain
-        assert packed.after(border, 7) == sorted(ident for ident in plain if ident > border)[:7]
-        assert [ident for batch in packed.batches(3) for ident in batch] == sorted(plain, reverse=True)
+        assert {message_id for message_id in pool if message_id in packed} == plain
+        assert packed.after(border, 7) == sorted(message_id for message_id in plain if message_id > border)[:7]
+        assert [message_id for batch in packed.batches(3) for message_id in batch] == sorted(plain, reverse=True)
 
 
 def memory_of_messages(count: int) -> int:
@@ -52,8 +52,8 @@ def memory_of_messages(count: int) -> int:
     tracemalloc.start()
     try:
         packed = IdSet(ids)
-        for ident in ids:
-            sizes.add(ident, 1)
+        for message_id in ids:
+            sizes.add(message_id, 1)
         used, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -82,7 +82,7 @@ def test_rescan_detects_externally_added_and_deleted_files(tmp_path: Path, monke
 
     (tmp_path / deleted).unlink()
     (tmp_path / added).write_bytes(b"1")
-    assert sorted(ident for ids in store.walk() for ident in ids) == [added, *kept]
+    assert sorted(message_id for ids in store.walk() for message_id in ids) == [added, *kept]
     assert store.ids() == [added, *kept]
     assert store.size == 1 + 4 * len(kept)
 
@@ -92,10 +92,10 @@ def test_checksums_show_where_two_stores_differ(tmp_path: Path) -> None:
     extra, removed, *common = (rng.randbytes(16).hex() for _ in range(10))
     one = MessageStore(tmp_path / "one", 1_000)
     other = MessageStore(tmp_path / "other", 1_000)
-    for ident in (*common, extra):
-        one.put(ident, b"x")
-    for ident in (removed, *reversed(common), *common):
-        other.put(ident, b"x")
+    for message_id in (*common, extra):
+        one.put(message_id, b"x")
+    for message_id in (removed, *reversed(common), *common):
+        other.put(message_id, b"x")
     other.remove(removed, written_before=math.inf)
     assert {*range(GROUPS)} - {*equal_groups(one.checksums(), other.checksums())} == {group_of(extra)}
     assert other.find(common[0][-20:]) == common[0]

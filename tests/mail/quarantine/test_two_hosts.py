@@ -48,9 +48,9 @@ def hold(hosts: Hosts) -> str:
         envelope.rcpt(f"{name}@example.org")
     keepers = [hosts.node(name)._mail.quarantine.held_mail for name in hosts.names]
     assert keepers[0] is not None
-    ident = keepers[0].hold(envelope, b"Subject: urgent\r\n\r\nbody\r\n")
-    eventually(lambda: all(each and ident in each.store for each in keepers), what="both hosts have the message")
-    return ident
+    message_id = keepers[0].hold(envelope, b"Subject: urgent\r\n\r\nbody\r\n")
+    eventually(lambda: all(each and message_id in each.store for each in keepers), what="both hosts have the message")
+    return message_id
 
 
 def start_alone(hosts: Hosts, name: str) -> None:
@@ -87,69 +87,69 @@ def test_two_host_cluster_falls_back_to_local_greylisting_by_default(
 def test_message_released_without_a_quorum_is_not_delivered_twice(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ident = hold(hosts)
+    message_id = hold(hosts)
     path = hosts.folder / "mx1"
     hosts.fail("mx2")
     monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)
     quarantine = hosts.node("mx1").quarantine
-    with pytest.raises(Unavailable, match=f"raftcluster quarantine release {ident} 1 --alone"):
-        quarantine.release(ident, 1, deadline=0.2)
-    assert run(path, "quarantine", "release", ident, "--alone").returncode == 2
+    with pytest.raises(Unavailable, match=f"raftcluster quarantine release {message_id} 1 --alone"):
+        quarantine.release(message_id, 1, deadline=0.2)
+    assert run(path, "quarantine", "release", message_id, "--alone").returncode == 2
     with pytest.raises(NoSuchRecipient):
-        quarantine.release_alone(ident, 70_000)
+        quarantine.release_alone(message_id, 70_000)
     hosts.postfix.answers["RCPT"] = "450 later"
     with pytest.raises(DeliveryFailed):
-        quarantine.release_alone(ident, 1)
+        quarantine.release_alone(message_id, 1)
     del hosts.postfix.answers["RCPT"]
     assert hosts.postfix.taken == []
 
-    done = run(path, "quarantine", "release", ident, "1", "--alone")
+    done = run(path, "quarantine", "release", message_id, "1", "--alone")
     assert "handed to Postfix for ann@example.org: released alone at " in done.stdout
     hosts.postfix.answers["."] = ""
     with pytest.raises(OutcomeUnknown):
-        quarantine.release_alone(ident, 2)
+        quarantine.release_alone(message_id, 2)
     del hosts.postfix.answers["."]
 
     hosts.fail("mx1")
     start_alone(hosts, "mx1")
     quarantine = hosts.node("mx1").quarantine
-    assert [each.state for each in quarantine.show(ident).recipients] == ["delivered", "held", "held"]
+    assert [each.state for each in quarantine.show(message_id).recipients] == ["delivered", "held", "held"]
     assert "only mx1 knows of: 2" in run(path, "status").stdout
-    assert "--again" in run(path, "quarantine", "release", ident, "1", "--alone").stderr
+    assert "--again" in run(path, "quarantine", "release", message_id, "1", "--alone").stderr
     with pytest.raises(AlreadyDelivered, match="not known whether"):
-        quarantine.release_alone(ident, 2)
+        quarantine.release_alone(message_id, 2)
 
     hosts.start("mx2")
     hosts.wait_until_all_are_ready()
     with pytest.raises((AlreadyDelivered, Claimed)):
-        quarantine.release(ident, 1)
+        quarantine.release(message_id, 1)
     wanted = [("claimed", "ann"), ("delivered", "ann"), ("claimed", "bob"), ("failed", "bob")]
     eventually(lambda: audited_actions(hosts, "mx2") == wanted, what="the other host has the acts")
     with pytest.raises(AlreadyDelivered):
-        hosts.node("mx2").quarantine.release(ident, 1)
+        hosts.node("mx2").quarantine.release(message_id, 1)
     assert len(hosts.postfix.taken) == 2
     eventually(lambda: hosts.node("mx1").status()["warnings"] == [], what="nothing is left to record")
 
     monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 30.0)
-    assert quarantine.release_alone(ident, 3).detail == "250 2.0.0 taken"
+    assert quarantine.release_alone(message_id, 3).detail == "250 2.0.0 taken"
 
 
 def test_message_released_on_two_isolated_hosts_is_delivered_twice(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ident = hold(hosts)
+    message_id = hold(hosts)
     monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)
     hosts.fail("mx2")
-    hosts.node("mx1").quarantine.release_alone(ident, 1, author="ann")
+    hosts.node("mx1").quarantine.release_alone(message_id, 1, author="ann")
     hosts.fail("mx1")
     start_alone(hosts, "mx2")
-    hosts.node("mx2").quarantine.release_alone(ident, 1, author="bob")
+    hosts.node("mx2").quarantine.release_alone(message_id, 1, author="bob")
     hosts.start("mx1")
     hosts.wait_until_all_are_ready()
     eventually(
         lambda: audited_actions(hosts, "mx1").count(("delivered", "ann")) == 2, what="both releases are recorded"
     )
-    eventually(lambda: hosts.node("mx1").quarantine.show(ident).recipients[0].deliveries == 2, what="both count")
+    eventually(lambda: hosts.node("mx1").quarantine.show(message_id).recipients[0].deliveries == 2, what="both count")
     assert len(hosts.postfix.taken) == 2
 
 
@@ -160,11 +160,11 @@ def test_unprivileged_callers_cannot_release_mail_without_a_quorum() -> None:
 
 
 def test_release_without_a_quorum_is_recorded_after_recovery(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
-    ident = hold(hosts)
+    message_id = hold(hosts)
     path = hosts.folder / "mx1"
     monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)
     hosts.fail("mx2")
-    hosts.node("mx1").quarantine.release_alone(ident, 1)
+    hosts.node("mx1").quarantine.release_alone(message_id, 1)
     eventually(lambda: not hosts.node("mx1")._mesh.links(), what="the link has ended")
     assert "for other cases, see" in run(path, "members", "remove", "mx2").stderr
     hosts.fail("mx1")

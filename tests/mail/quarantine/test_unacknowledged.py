@@ -29,7 +29,7 @@ from tests.support.quarantine_nodes import HOLDING, address, hold, message, rest
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
-IDENT = "a" * 32
+MESSAGE_ID = "a" * 32
 STEPS = ["defer", "hold", "hold by an old release", "expire", "restart", "tidy", "delete"]
 
 
@@ -97,8 +97,8 @@ def test_mail_retried_after_quorum_loss_is_quarantined_only_once(
         node = cluster.start(survivor)
         assert set_aside(node) == set()
         assert os.listdir(cluster.path(survivor) / "quarantine") == []
-        ident = hold(node, deferred)
-        assert [each.id for each in node.quarantine.list().messages] == [ident]
+        message_id = hold(node, deferred)
+        assert [each.id for each in node.quarantine.list().messages] == [message_id]
         assert os.listdir(cluster.path(survivor) / UNACKNOWLEDGED_FOLDER) == []
 
 
@@ -148,8 +148,8 @@ def test_restore_preserves_mail_accepted_on_a_retry_after_the_backup(tmp_path: P
         newer = hold(node, message("newer"))
         node.backup(tmp_path / "backup", with_mail=False)
         wait_for_later_times(node, tmp_path / "probe")
-        ident = hold(node, retried)
-        assert {each.id for each in node.quarantine.list().messages} == {discarded, ident, newer}
+        message_id = hold(node, retried)
+        assert {each.id for each in node.quarantine.list().messages} == {discarded, message_id, newer}
         assert set_aside(node) == set()
     restore(new, tmp_path / "backup")
     with Node.open(new) as node:
@@ -192,28 +192,28 @@ def test_cleanup_never_deletes_an_acknowledged_message(steps: list[str]) -> None
         for number, step in enumerate(steps):
             match step:
                 case "defer":
-                    marks.put(IDENT, b"mail")
+                    marks.put(MESSAGE_ID, b"mail")
                     may_be_under_way = True
                 case "hold":
-                    marks.put(IDENT, b"mail")
-                    marks.acknowledge(IDENT)
+                    marks.put(MESSAGE_ID, b"mail")
+                    marks.acknowledge(MESSAGE_ID)
                     is_acknowledged = True
                 case "hold by an old release":
-                    store.put(IDENT, b"mail")
+                    store.put(MESSAGE_ID, b"mail")
                     # A real upgrade outlasts a tick of the file system's clock, but this step does not.
-                    os.utime(store.folder / IDENT, (number, number))
+                    os.utime(store.folder / MESSAGE_ID, (number, number))
                     is_acknowledged = True
                 case "expire":
-                    store.remove(IDENT, written_before=float("inf"))
+                    store.remove(MESSAGE_ID, written_before=float("inf"))
                     is_acknowledged = False
                 case "restart":
                     marks = Unacknowledged(store)
                     may_be_under_way = False
                 case "delete":
-                    must_stay = IDENT in store and (is_acknowledged or may_be_under_way)
-                    marks.delete(IDENT)
-                    assert (IDENT in store) is must_stay
+                    must_stay = MESSAGE_ID in store and (is_acknowledged or may_be_under_way)
+                    marks.delete(MESSAGE_ID)
+                    assert (MESSAGE_ID in store) is must_stay
                 case "tidy":
                     marks.remove_outdated()
-                    assert len(list(Path(folder).glob(f"{UNACKNOWLEDGED_FOLDER}/*"))) == len(marks.among([IDENT]))
-            assert bool(marks.among([IDENT])) is (IDENT in store and not is_acknowledged)
+                    assert len(list(Path(folder).glob(f"{UNACKNOWLEDGED_FOLDER}/*"))) == len(marks.among([MESSAGE_ID]))
+            assert bool(marks.among([MESSAGE_ID])) is (MESSAGE_ID in store and not is_acknowledged)

@@ -47,8 +47,8 @@ class WatchedQuarantine:
         digest = hashlib.sha256(message).digest()
         return self.quarantine.capture(envelope, digest=digest, size=len(message), reference=reference, **more)
 
-    def claim(self, ident: str) -> None:
-        self.host.propose(NAME, ["claim", bytes.fromhex(ident), 1, "n2", "mx2", "admin", 60_000])
+    def claim(self, message_id: str) -> None:
+        self.host.propose(NAME, ["claim", bytes.fromhex(message_id), 1, "n2", "mx2", "admin", 60_000])
 
     def pass_time(self, milliseconds: int = 0) -> None:
         self.host.now += milliseconds
@@ -197,17 +197,17 @@ def test_eviction_removes_the_oldest_unclaimed_message(site: WatchedQuarantine) 
 
 
 def test_eviction_is_disabled_by_default(site: WatchedQuarantine) -> None:
-    ident = site.hold()
-    assert site.host.propose(NAME, ["evict", [bytes.fromhex(ident)], "mx1"]) == []
-    assert site.held() == [ident]
+    message_id = site.hold()
+    assert site.host.propose(NAME, ["evict", [bytes.fromhex(message_id)], "mx1"]) == []
+    assert site.held() == [message_id]
 
 
 def store_with(folder: Path, ids: list[str], messages: int) -> MessageStore:
     """Return a store that has room for this many messages, with old files for these ids."""
     store = MessageStore(folder, messages * len(PLAIN))
-    for ident in ids:
-        store.put(ident, PLAIN)
-        os.utime(folder / ident, (0, 0))
+    for message_id in ids:
+        store.put(message_id, PLAIN)
+        os.utime(folder / message_id, (0, 0))
     return store
 
 

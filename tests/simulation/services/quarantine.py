@@ -55,17 +55,17 @@ class QuarantineChecker:
     def on_commit(self, command: Value, result: list[Any], stamp: int, place: Place) -> None:
         """Check the `result` of a `command` that was committed at `stamp`."""
         match command:
-            case ["capture", ident, envelope, _, _, _, _, lifetime, *_]:
-                self._capture(ident, len(envelope[-1]), lifetime, result, stamp)
-            case ["claim", ident, number, _, _, _, term]:
-                self._claim(ident, number, term, result, stamp, place)
-            case ["finish", ident, number, token, delivered, *_]:
-                self._finish(ident, number, token, delivered, result, stamp, place)
-            case ["discard", ident, *_]:
-                self._discard(ident, result, stamp)
+            case ["capture", message_id, envelope, _, _, _, _, lifetime, *_]:
+                self._capture(message_id, len(envelope[-1]), lifetime, result, stamp)
+            case ["claim", message_id, number, _, _, _, term]:
+                self._claim(message_id, number, term, result, stamp, place)
+            case ["finish", message_id, number, token, delivered, *_]:
+                self._finish(message_id, number, token, delivered, result, stamp, place)
+            case ["discard", message_id, *_]:
+                self._discard(message_id, result, stamp)
 
-    def _unexpired(self, ident: bytes, stamp: int) -> _Message | None:
-        message = self._messages.get(ident)
+    def _unexpired(self, message_id: bytes, stamp: int) -> _Message | None:
+        message = self._messages.get(message_id)
         return message if message is not None and stamp < message.expires else None
 
     def _expect_result(self, expected: Any, result: list[Any], what: str) -> bool:
@@ -75,18 +75,23 @@ class QuarantineChecker:
             self._violate("quarantine", f"{what} is told {result}, not {expected}")
         return bool(result[0] == 0)
 
-    def _capture(self, ident: bytes, recipients: int, lifetime: int, result: list[Any], stamp: int) -> None:
-        known = self._unexpired(ident, stamp)
+    def _capture(self, message_id: bytes, recipients: int, lifetime: int, result: list[Any], stamp: int) -> None:
+        known = self._unexpired(message_id, stamp)
         expected = [stamp, stamp + lifetime] if known is None else known.captured
-        if known is None and ident in self._messages and result[0] == 1:
+        if known is None and message_id in self._messages and result[0] == 1:
             return  # The id of an expired message cannot be reused until it is swept.
-        if self._expect_result([0, expected], result, f"the capture of {ident.hex()} at {stamp}") and known is None:
-            self._messages[ident] = _Message(
+        if (
+            self._expect_result([0, expected], result, f"the capture of {message_id.hex()} at {stamp}")
+            and known is None
+        ):
+            self._messages[message_id] = _Message(
                 stamp + lifetime, [_Recipient() for _ in range(recipients)], [stamp, stamp + lifetime]
             )
 
-    def _find_recipient(self, ident: bytes, number: int, result: list[Any], stamp: int, what: str) -> _Recipient | None:
-        message = self._unexpired(ident, stamp)
+    def _find_recipient(
+        self, message_id: bytes, number: int, result: list[Any], stamp: int, what: str
+    ) -> _Recipient | None:
+        message = self._unexpired(message_id, stamp)
         if message is None:
             self._expect_result(UNKNOWN, result, what)
         elif not 0 < number <= len(message.recipients):
@@ -95,15 +100,15 @@ class QuarantineChecker:
             return message.recipients[number - 1]
         return None
 
-    def _claim(self, ident: bytes, number: int, term: int, result: list[Any], stamp: int, place: Place) -> None:
-        what = f"the claim on {ident.hex()}/{number} at {stamp}"
-        recipient = self._find_recipient(ident, number, result, stamp, what)
+    def _claim(self, message_id: bytes, number: int, term: int, result: list[Any], stamp: int, place: Place) -> None:
+        what = f"the claim on {message_id.hex()}/{number} at {stamp}"
+        recipient = self._find_recipient(message_id, number, result, stamp, what)
         if recipient is None:
             return
         if recipient.state == "delivered":
             self._expect_result(DELIVERED, result, what)
             return
-        name = f"{ident.hex()}/{number}"
+        name = f"{message_id.hex()}/{number}"
         self.claims.on_commit(["acquire", name, "", "", term, 0], result, stamp, place)
         if recipient.state == "claimed" and stamp < recipient.until:
             self._expect_result(CLAIMED, result, what)
@@ -111,14 +116,14 @@ class QuarantineChecker:
             self._violate("quarantine", f"{what} is told {result}; it is {recipient.state}")
         else:
             recipient.state, (recipient.token, recipient.until) = "claimed", result[1]
-            message = self._messages[ident]
+            message = self._messages[message_id]
             message.expires = max(message.expires, recipient.until)
 
     def _finish(
-        self, ident: bytes, number: int, token: int, delivered: bool, result: list[Any], stamp: int, place: Place
+        self, message_id: bytes, number: int, token: int, delivered: bool, result: list[Any], stamp: int, place: Place
     ) -> None:
-        what = f"the outcome of {token} on {ident.hex()}/{number} at {stamp}"
-        recipient = self._find_recipient(ident, number, result, stamp, what)
+        what = f"the outcome of {token} on {message_id.hex()}/{number} at {stamp}"
+        recipient = self._find_recipient(message_id, number, result, stamp, what)
         if recipient is None:
             return
         mine = recipient.state == "claimed" and recipient.token == token
@@ -130,7 +135,7 @@ class QuarantineChecker:
                 recipient.deliveries += 1
             return
         if self._expect_result([0, True], result, what):
-            name = f"{ident.hex()}/{number}"
+            name = f"{message_id.hex()}/{number}"
             if stamp < recipient.until:
                 self.claims.on_commit(["release", name, recipient.token], [0, True], stamp, place)
             recipient.state, recipient.until = ("delivered" if delivered else "failed"), 0
@@ -138,15 +143,15 @@ class QuarantineChecker:
                 recipient.by, recipient.deliveries = token, recipient.deliveries + 1
                 self.delivered += 1
 
-    def _discard(self, ident: bytes, result: list[Any], stamp: int) -> None:
-        what = f"discarding {ident.hex()} at {stamp}"
-        message = self._unexpired(ident, stamp)
+    def _discard(self, message_id: bytes, result: list[Any], stamp: int) -> None:
+        what = f"discarding {message_id.hex()} at {stamp}"
+        message = self._unexpired(message_id, stamp)
         if message is None:
             self._expect_result([0, False], result, what)
         elif any(each.state == "claimed" and stamp < each.until for each in message.recipients):
             self._expect_result(CLAIMED, result, what)
         elif self._expect_result([0, True], result, what):
-            del self._messages[ident]
+            del self._messages[message_id]
 
     def finish(self, held: dict[tuple[bytes, int], tuple[str, int]], ids: set[bytes], stamp: int) -> None:
         """Check the final tables.
@@ -154,18 +159,18 @@ class QuarantineChecker:
         `held` maps (id, number) to (state, deliveries) for each recipient that was ever claimed. `ids` has all
         messages, expired or not.
         """
-        for ident, message in self._messages.items():
+        for message_id, message in self._messages.items():
             if stamp >= message.expires:
                 continue
-            if ident not in ids:
-                self._violate("quarantine", f"{ident.hex()} is lost")
+            if message_id not in ids:
+                self._violate("quarantine", f"{message_id.hex()} is lost")
             for number, each in enumerate(message.recipients, 1):
-                found = held.get((ident, number), ("held", 0))
+                found = held.get((message_id, number), ("held", 0))
                 if found != (each.state, each.deliveries):
                     self._violate(
                         "quarantine",
                         (
-                            f"{ident.hex()}/{number} is held as {found}, it is {each.state}, "
+                            f"{message_id.hex()}/{number} is held as {found}, it is {each.state}, "
                             f"delivered {each.deliveries} times"
                         ),
                     )

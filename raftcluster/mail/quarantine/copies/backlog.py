@@ -92,14 +92,16 @@ class Backlog:
         now = time.monotonic()
         new = seconds.keys() - self.among(list(seconds))
         with self._lock:
-            self._pending.update({ident: _Pending(now + seconds[ident], self._to_fetch) for ident in new})
+            self._pending.update(
+                {message_id: _Pending(now + seconds[message_id], self._to_fetch) for message_id in new}
+            )
             self._promote_due()
 
     def mark_complete(self) -> None:
         """Record that all missing messages have now been added."""
         self._is_complete = True
 
-    def mark_arrived(self, ident: str) -> bool:
+    def mark_arrived(self, message_id: str) -> bool:
         """Remove a message that was fetched.
 
         If it was *away* or *lost*, the other messages in that group may be available too, so they move back to *to
@@ -107,12 +109,12 @@ class Backlog:
         """
         with self._lock:
             self._promote_due()
-            self._pending.pop(ident, None)
-            group = next((each for each in self._groups if ident in each), None)
+            self._pending.pop(message_id, None)
+            group = next((each for each in self._groups if message_id in each), None)
             if group is None:
                 return False
             self._is_complete = False  # More may have been held while this host was fetching what was due.
-            group.remove([ident])
+            group.remove([message_id])
         if not group or group is self._to_fetch:
             return False
         self._requeue(group)
@@ -134,21 +136,21 @@ class Backlog:
     def remove(self, ids: Sequence[str]) -> None:
         """Forget these messages."""
         with self._lock:
-            for ident in ids:
-                self._pending.pop(ident, None)
+            for message_id in ids:
+                self._pending.pop(message_id, None)
             for group in self._groups:
                 group.remove(ids)
 
     def _due_among(self, ids: Sequence[str]) -> set[str]:
-        return {ident for group in self._groups if group for ident in group.among(ids)}
+        return {message_id for group in self._groups if group for message_id in group.among(ids)}
 
     def _promote_due(self) -> None:
         now = time.monotonic()
-        due = {ident: pending.group for ident, pending in self._pending.items() if pending.due <= now}
+        due = {message_id: pending.group for message_id, pending in self._pending.items() if pending.due <= now}
         for group in self._groups:
-            group.add(ident for ident in due if due[ident] is group)
-        for ident in due:
-            del self._pending[ident]
+            group.add(message_id for message_id in due if due[message_id] is group)
+        for message_id in due:
+            del self._pending[message_id]
 
     def _requeue(self, group: IdSet) -> None:
         with self._lock:
@@ -162,9 +164,9 @@ class Backlog:
             moved = source.among(ids)
             target.add(moved)
             source.remove(moved)
-            for ident in self._pending.keys() & ids:
-                if self._pending[ident].group is source:
-                    self._pending[ident] = self._pending[ident]._replace(group=target)
+            for message_id in self._pending.keys() & ids:
+                if self._pending[message_id].group is source:
+                    self._pending[message_id] = self._pending[message_id]._replace(group=target)
 
 
 def count(ids: IdSet) -> Count:

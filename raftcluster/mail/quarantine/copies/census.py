@@ -91,30 +91,35 @@ class Census:
         ids = [each.reference for each in contents]
         held = self._host.query(NAME, partial(_read_recorded, ids), consistency="linearizable")
         found = {
-            name: {ident: state for ident, state in zip(ids, answer, strict=True) if ident in held}
+            name: {message_id: state for message_id, state in zip(ids, answer, strict=True) if message_id in held}
             for name, answer in states.items()
             if answer is not None
         }
         silent = sorted(states.keys() - found.keys())
-        copies = Counter(ident for each in found.values() for ident in each if each[ident] in ("intact", "unchecked"))
+        copies = Counter(
+            message_id for each in found.values() for message_id in each if each[message_id] in ("intact", "unchecked")
+        )
         nowhere = sorted(held - copies.keys())
         return CensusPage(
             messages=len(held),
-            single=sorted(ident for ident, number in copies.items() if number == 1),
+            single=sorted(message_id for message_id, number in copies.items() if number == 1),
             lost=[] if silent else nowhere,
             unknown=nowhere if silent else [],
             hosts={name: dict(Counter[str](each.values())) for name, each in found.items()},
-            damaged={name: [ident for ident in each if each[ident] == "damaged"] for name, each in found.items()},
+            damaged={
+                name: [message_id for message_id in each if each[message_id] == "damaged"]
+                for name, each in found.items()
+            },
             silent=silent,
             next=last.hex(),
         )
 
-    def of_message(self, ident: str) -> dict[str, str] | None:
+    def of_message(self, message_id: str) -> dict[str, str] | None:
         """Return a message's `FileState`, or "no answer", for each host that may have it, by host name.
 
         Returns None for a message that an embedding application stores. Raises `UnknownMessage`.
         """
-        message = query_message(self._host, lambda tables, now: read_message(tables, now, _to_key(ident)))
+        message = query_message(self._host, lambda tables, now: read_message(tables, now, _to_key(message_id)))
         if not self._is_stored_by_hosts(message):
             return None
         states = self._ask_all([message.content])
@@ -211,10 +216,12 @@ class Census:
             return None
 
 
-def _to_key(ident: str) -> bytes:
-    if not is_file_name(str(ident).lower()):
-        raise Rejected(f"{ident!r:.80} is not a message id", subject="id", remedy="see `raftcluster quarantine list`")
-    return bytes.fromhex(ident)
+def _to_key(message_id: str) -> bytes:
+    if not is_file_name(str(message_id).lower()):
+        raise Rejected(
+            f"{message_id!r:.80} is not a message id", subject="id", remedy="see `raftcluster quarantine list`"
+        )
+    return bytes.fromhex(message_id)
 
 
 def _read_messages(after: bytes, tables: ReadTables, now: int) -> tuple[list[HeldMessage], bytes]:
@@ -222,4 +229,4 @@ def _read_messages(after: bytes, tables: ReadTables, now: int) -> tuple[list[Hel
 
 
 def _read_recorded(ids: Sequence[str], tables: ReadTables, now: int) -> set[str]:
-    return {ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is not None}
+    return {message_id for message_id in ids if tables.get(STATES, bytes.fromhex(message_id)) is not None}

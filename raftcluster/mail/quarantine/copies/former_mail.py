@@ -140,8 +140,8 @@ class FormerMail(Background):
                 former.update(self._former_among(ids, inheritance))
                 if self._closed.wait(_THROTTLE_SECONDS):
                     return
-        for ident in former & deferred:
-            self._unacknowledged.delete(ident)
+        for message_id in former & deferred:
+            self._unacknowledged.delete(message_id)
         self._unacknowledged.remove_outdated()
         if former := former - deferred:
             self._move_all(former)
@@ -153,36 +153,36 @@ class FormerMail(Background):
         self._folder.mkdir(mode=0o700, exist_ok=True)
         sync_directory(self._folder.parent)
         self._write_envelopes(former)
-        for ident in former:
+        for message_id in former:
             if self._closed.is_set():
                 return
             with suppress(FileNotFoundError):
-                self._move(self._store.folder / ident)
+                self._move(self._store.folder / message_id)
 
     def _former_among(self, ids: Sequence[str], inheritance: _Inheritance) -> Iterator[str]:
         founding = id_at(inheritance.founded_at)
         end = max(founding, id_at(inheritance.changed_at))
-        later = [ident for ident in ids if inheritance.newest < ident < end]
-        later += [ident for ident in ids if self._may_be_late_retry(ident, inheritance)]
+        later = [message_id for message_id in ids if inheritance.newest < message_id < end]
+        later += [message_id for message_id in ids if self._may_be_late_retry(message_id, inheritance)]
         settled_at = int(self._context.local.get(_SETTLED) or 0) if later else 0
         for start in range(0, len(later), _ROWS):
             if self._closed.wait(_THROTTLE_SECONDS):
                 return
-            for ident in self._context.host.query(NAME, partial(read_unrecorded, later[start : start + _ROWS])):
+            for message_id in self._context.host.query(NAME, partial(read_unrecorded, later[start : start + _ROWS])):
                 with suppress(FileNotFoundError):
-                    written_at = 1000 * (self._store.folder / ident).stat().st_mtime
-                    if written_at >= settled_at and (ident < founding or written_at < inheritance.changed_at):
-                        yield ident
+                    written_at = 1000 * (self._store.folder / message_id).stat().st_mtime
+                    if written_at >= settled_at and (message_id < founding or written_at < inheritance.changed_at):
+                        yield message_id
 
-    def _may_be_late_retry(self, ident: str, inheritance: _Inheritance) -> bool:
+    def _may_be_late_retry(self, message_id: str, inheritance: _Inheritance) -> bool:
         """Return whether a file may be a mail server's retry that the former cluster held.
 
         Such a file has an older id than the newest inherited message, but was written after that message.
         """
-        if ident >= inheritance.newest:
+        if message_id >= inheritance.newest:
             return False
         try:
-            written_at = 1000 * (self._store.folder / ident).stat().st_mtime
+            written_at = 1000 * (self._store.folder / message_id).stat().st_mtime
         except FileNotFoundError:
             return False
         return time_of(inheritance.newest) < written_at < max(inheritance.founded_at, inheritance.changed_at)

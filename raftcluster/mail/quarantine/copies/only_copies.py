@@ -155,7 +155,7 @@ class OnlyCopies(Background):
         equal = self._copies.equal_groups(peer) if len(group) > _IDS_PER_REQUEST else set()
         if equal:
             for ids in group.batches(_IDS_PER_REQUEST):
-                found = [ident for ident in ids if group_of(ident) in equal]
+                found = [message_id for message_id in ids if group_of(message_id) in equal]
                 held.add(found)
                 group.remove(found)
         for ids in group.batches(_IDS_PER_REQUEST):

@@ -131,7 +131,7 @@ class RecordIds:
 
 def read_unrecorded(ids: Sequence[str], tables: ReadTables, now: int) -> list[str]:
     """Return those of `ids` that have no record."""
-    return [ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is None]
+    return [message_id for message_id in ids if tables.get(STATES, bytes.fromhex(message_id)) is None]
 
 
 def _read_states(after: str, tables: ReadTables, now: int) -> list[tuple[bytes, bytes]]:
@@ -142,6 +142,6 @@ def _read_quick_check(likely: set[str], known_act: int | None, tables: ReadTable
     newest_act = trail.read_newest(tables)
     acts = [] if known_act is None else read_acts(tables, known_act, _IDS)
     asked = likely | {act.message.hex() for act in acts if len(act.message) == ID_BYTES}
-    recorded = {ident for ident in asked if tables.get(STATES, bytes.fromhex(ident)) is not None}
+    recorded = {message_id for message_id in asked if tables.get(STATES, bytes.fromhex(message_id)) is not None}
     expiring = [key[NUMBER.size :].hex() for key, _ in tables.scan(EXPIRIES, limit=_LIKELY_IDS)]
     return _QuickCheck(recorded, asked - recorded, expiring, newest_act, read_usage(tables)[0])

@@ -116,8 +116,8 @@ class SecondCopy:
 
     def _store_next(self, stream: Stream) -> bool:
         match stream.receive(_IDLE_SECONDS):
-            case [str(ident), int(size), bytes(digest)] if size <= limits.QUARANTINE_MESSAGE_BYTES:
-                stream.send(self._copies.store_sent(stream, ident, size, digest))
+            case [str(message_id), int(size), bytes(digest)] if size <= limits.QUARANTINE_MESSAGE_BYTES:
+                stream.send(self._copies.store_sent(stream, message_id, size, digest))
                 return True
         return False
 
@@ -203,16 +203,16 @@ class _Sender:
         self._has_hung = self.silence() >= SILENCE_SECONDS
         return has_copy
 
-    def _has_file(self, ident: str) -> bool:
-        return bool(self._copies.held_by(self.peer, [ident]))
+    def _has_file(self, message_id: str) -> bool:
+        return bool(self._copies.held_by(self.peer, [message_id]))
 
-    def _wait_until_fetched(self, ident: str) -> bool:
+    def _wait_until_fetched(self, message_id: str) -> bool:
         began = time.monotonic()
         while (waited := time.monotonic() - began) < limits.QUARANTINE_COPY_SECONDS:
-            if self._closed.wait(max(_POLL_SECONDS, waited / 4)) or self._copies.presence(ident) == "absent":
+            if self._closed.wait(max(_POLL_SECONDS, waited / 4)) or self._copies.presence(message_id) == "absent":
                 break
             with suppress(RaftclusterError):  # It may only be serving too many streams.
-                if self._has_file(ident):
+                if self._has_file(message_id):
                     return True
         return False
 

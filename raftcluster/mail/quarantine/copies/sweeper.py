@@ -64,25 +64,25 @@ class Sweeper:
         self._settled_at: dict[str, float] = {}
 
     @contextmanager
-    def capturing(self, ident: str) -> Iterator[None]:
+    def capturing(self, message_id: str) -> Iterator[None]:
         """Protect a message's file from deletion while the `with` block writes and captures it.
 
         If the block raises, the file stays protected for an hour.
         """
         with self._lock:
-            self._in_progress[ident] += 1
+            self._in_progress[message_id] += 1
         grace_seconds = QUARANTINE_ORPHAN_SECONDS
         try:
             yield
             grace_seconds = 0.0
         finally:
             with self._lock:
-                self._in_progress -= Counter([ident])
-                self._settled_at[ident] = time.monotonic() + grace_seconds
+                self._in_progress -= Counter([message_id])
+                self._settled_at[message_id] = time.monotonic() + grace_seconds
 
-    def is_capturing(self, ident: str) -> bool:
+    def is_capturing(self, message_id: str) -> bool:
         """Return True during a `capturing` block for this message."""
-        return ident in self._in_progress
+        return message_id in self._in_progress
 
     def note_gone(self, ids: Sequence[str]) -> None:
         """Schedule the files of these messages for deletion, because their records were removed."""
@@ -99,7 +99,13 @@ class Sweeper:
             discards = {act.message.hex(): act.time for act in acts if act.what == "discarded"}
             # A file newer than the discard belongs to a retried capture, whose record may still arrive.
             ids = unrecorded.among(discards)
-            self.note_gone([ident for ident in ids if self._store.is_written_before(ident, discards[ident] / 1000)])
+            self.note_gone(
+                [
+                    message_id
+                    for message_id in ids
+                    if self._store.is_written_before(message_id, discards[message_id] / 1000)
+                ]
+            )
             self._throttle()
 
     def hasten_expiry(self) -> None:
@@ -134,7 +140,7 @@ class Sweeper:
             return
         now = time.monotonic()
         with self._lock:
-            self._settled_at = {ident: at for ident, at in self._settled_at.items() if at > now}
+            self._settled_at = {message_id: at for message_id, at in self._settled_at.items() if at > now}
         for _, orphans in self._orphans:
             for ids in orphans.batches(_ROWS):
                 orphans.remove({*ids} - {*unrecorded.among(ids)})
@@ -154,12 +160,12 @@ class Sweeper:
         asked_at = time.monotonic()
         kept: set[str] = set()
         read = partial(read_unrecorded, ids)
-        for ident in self._host.query(NAME, read, consistency="linearizable", deadline=_QUORUM_SECONDS):
+        for message_id in self._host.query(NAME, read, consistency="linearizable", deadline=_QUORUM_SECONDS):
             with self._lock:
-                if ident in self._in_progress or self._settled_at.get(ident, -math.inf) >= asked_at:
-                    kept.add(ident)
+                if message_id in self._in_progress or self._settled_at.get(message_id, -math.inf) >= asked_at:
+                    kept.add(message_id)
                 else:
-                    self._store.remove(ident, written_before=written_before)
+                    self._store.remove(message_id, written_before=written_before)
         return kept
 
 

@@ -214,7 +214,7 @@ class SearchIndex(Background):
             file.change(changes.discarded)
             if older := file.older(changes.first_id, changes.first_expiry, STATE_ROWS):
                 rows = self._host.query(NAME, partial(_read_states_of, list(older)))  # An expiry can be extended.
-                _refresh_entries(file, older, {ident: MessageState.of(row) for ident, row in rows})
+                _refresh_entries(file, older, {message_id: MessageState.of(row) for message_id, row in rows})
             self._last_act = changes.last_act
             self._compare(file, changes.newest, changes.newest[-1][0] if changes.newest else END, END)
             self.is_complete = file.usage == changes.usage
@@ -222,14 +222,17 @@ class SearchIndex(Background):
 
     def _compare(self, file: IndexFile, rows: Sequence[tuple[bytes, bytes]], start: bytes, stop: bytes) -> None:
         """Sync the entries in [`start`, `stop`) with `rows`, which must be all the states in that range."""
-        states = {ident: MessageState.of(row) for ident, row in rows}
+        states = {message_id: MessageState.of(row) for message_id, row in rows}
         known: set[bytes] = set()
         while stop > start:  # After a restore or many discards, the range may have far more entries than states.
             middle = max(start, file.id_before(stop, STATE_ROWS))
             known |= _refresh_entries(file, file.entries(middle, stop), states)
             stop = middle
         if self._has_room():
-            file.change((), self._entries({ident: state for ident, state in states.items() if ident not in known}))
+            file.change(
+                (),
+                self._entries({message_id: state for message_id, state in states.items() if message_id not in known}),
+            )
 
     def _read_unread(self, file: IndexFile) -> bool:
         """Retry a batch of messages whose header could not be read earlier, and return whether any is readable now."""
@@ -259,9 +262,9 @@ class SearchIndex(Background):
         removed.
         """
         entries = []
-        for ident, message in read_records(self._host, list(states)):
-            state = states[ident]
-            blank = IndexEntry(ident, state.captured, state.expires, state.size, 1, b"", b"", b"")
+        for message_id, message in read_records(self._host, list(states)):
+            state = states[message_id]
+            blank = IndexEntry(message_id, state.captured, state.expires, state.size, 1, b"", b"", b"")
             entries.append(blank if message is None else self._entry(message))
         return entries
 
@@ -306,27 +309,27 @@ def _refresh_entries(
 ) -> set[bytes]:
     """Remove the entries without a matching state, and update the expiry of the others. Return the remaining ids."""
     kept = {
-        ident: entry
-        for ident, entry in entries.items()
-        if (state := states.get(ident)) and (entry.captured, entry.size) == (state.captured, state.size)
+        message_id: entry
+        for message_id, entry in entries.items()
+        if (state := states.get(message_id)) and (entry.captured, entry.size) == (state.captured, state.size)
     }
     moved = [
-        entry._replace(expires=states[ident].expires)
-        for ident, entry in kept.items()
-        if entry.expires != states[ident].expires
+        entry._replace(expires=states[message_id].expires)
+        for message_id, entry in kept.items()
+        if entry.expires != states[message_id].expires
     ]
     file.change(entries.keys() - kept.keys(), moved)
     return set(kept)
 
 
 def _read_states_of(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[tuple[bytes, bytes]]:
-    return [(ident, row) for ident in ids if (row := tables.get(STATES, ident)) is not None]
+    return [(message_id, row) for message_id in ids if (row := tables.get(STATES, message_id)) is not None]
 
 
 def _read_changes(seen_act: int, tables: ReadTables, now: int) -> _Changes:
     last_act = read_number(tables, trail.NEWEST)
     acts = read_acts(tables, max(seen_act, last_act - _NEWEST_ROWS), _NEWEST_ROWS)
-    ids = [ident for ident, _ in tables.scan(STATES, limit=1)]
+    ids = [message_id for message_id, _ in tables.scan(STATES, limit=1)]
     expiries = [(NUMBER.unpack_from(key)[0], key[NUMBER.size :]) for key, _ in tables.scan(EXPIRIES, limit=1)]
     return _Changes(
         usage=read_usage(tables),

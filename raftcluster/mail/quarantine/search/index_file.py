@@ -123,9 +123,9 @@ class IndexFile:
         """Return up to `limit` ids before `stop` of messages whose header was not read, in descending order."""
         return self._ids("SELECT id FROM entries WHERE NOT is_read AND id < ? ORDER BY id DESC LIMIT ?", (stop, limit))
 
-    def older(self, ident: bytes, expiry: tuple[int, bytes], limit: int) -> dict[bytes, IndexEntry]:
-        """Return up to `limit` entries before `ident`, plus up to `limit` whose (expiry, id) is before `expiry`."""
-        by_id = self._entries("id < ? LIMIT ?", (ident, limit))
+    def older(self, message_id: bytes, expiry: tuple[int, bytes], limit: int) -> dict[bytes, IndexEntry]:
+        """Return up to `limit` entries before `message_id`, plus as many whose (expiry, id) is before `expiry`."""
+        by_id = self._entries("id < ? LIMIT ?", (message_id, limit))
         return by_id | self._entries("(expires, id) < (?, ?) LIMIT ?", (*expiry, limit))
 
     def change(self, gone: Iterable[bytes], entries: Sequence[IndexEntry] = ()) -> None:
@@ -133,11 +133,13 @@ class IndexFile:
         with self._lock:
             count, size = self.usage
             with self._database:
-                for ident in (*gone, *(entry.id for entry in entries)):
-                    for (old,) in self._database.execute("SELECT size FROM entries WHERE id = ?", (ident,)).fetchall():
+                for message_id in (*gone, *(entry.id for entry in entries)):
+                    for (old,) in self._database.execute(
+                        "SELECT size FROM entries WHERE id = ?", (message_id,)
+                    ).fetchall():
                         if type(old) is not int:
                             raise sqlite3.DatabaseError("an entry has no size")
-                        self._database.execute("DELETE FROM entries WHERE id = ?", (ident,))
+                        self._database.execute("DELETE FROM entries WHERE id = ?", (message_id,))
                         count -= 1
                         size -= old
                 rows = [(*entry, _checksum(entry)) for entry in sorted(entries)]  # Ascending ids fill the pages better.
@@ -163,8 +165,8 @@ class IndexFile:
         return entries
 
     def _ids(self, query: str, parameters: Any) -> list[bytes]:
-        ids = [ident for (ident,) in self._select(query, parameters)]
-        if any(type(ident) is not bytes for ident in ids):
+        ids = [message_id for (message_id,) in self._select(query, parameters)]
+        if any(type(message_id) is not bytes for message_id in ids):
             raise sqlite3.DatabaseError("an entry has no id")
         return ids
 

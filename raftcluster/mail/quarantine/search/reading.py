@@ -112,10 +112,10 @@ def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes,
     Postfix had to retry.
     """
     rows = tables.scan(STATES, after + b"\0" if after else b"", limit=STATE_ROWS)
-    for ident, row in rows:
+    for message_id, row in rows:
         if MessageState.of(row).captured >= since:
             return after, True
-        after = ident
+        after = message_id
     return after, len(rows) < STATE_ROWS
 
 
@@ -158,13 +158,13 @@ def read_heading(beginning: bytes | None, content: Content) -> Heading:
 def _read_records(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[tuple[bytes, HeldMessage | None]]:
     records: list[tuple[bytes, HeldMessage | None]] = []
     size = 0
-    for ident in ids:
+    for message_id in ids:
         try:
-            message = read_message(tables, now, ident)
+            message = read_message(tables, now, message_id)
         except UnknownMessage:
-            records.append((ident, None))
+            records.append((message_id, None))
             continue
-        records.append((ident, message))
+        records.append((message_id, message))
         size += message.bytes
         if size >= _RECORD_BYTES:
             break

@@ -116,18 +116,18 @@ class Search:
 
     def _candidates(self, rows: list[tuple[bytes, bytes]]) -> list[bytes]:
         """Return the ids of neighboring rows of the `states` table, without those that are known not to match."""
-        ids = [ident for ident, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
+        ids = [message_id for message_id, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
         if not (self._index and ids and self._terms.has_text):
             return ids
         unfitting = self._index.unfitting(self._terms, min(ids), max(ids) + b"\0")
-        return [ident for ident in ids if ident not in unfitting]
+        return [message_id for message_id in ids if message_id not in unfitting]
 
     def _consider_each(self, ids: list[bytes]) -> Iterator[bytes]:
         """Add the messages that match to the page, yielding each id after it was examined."""
-        for ident, message in read_records(self._host, ids):
+        for message_id, message in read_records(self._host, ids):
             if message is not None:
                 self._consider(message)
-            yield ident
+            yield message_id
 
     def _consider(self, message: HeldMessage) -> None:
         content = message.content
@@ -179,7 +179,7 @@ def _described(
 
 def _read_span(tables: ReadTables, now: int) -> list[bytes]:
     """Return the first and the last id, or an empty list if no message is held."""
-    return [ident for ident, _ in (*tables.scan(STATES, limit=1), *scan_back(tables, STATES, b"", END, 1))]
+    return [message_id for message_id, _ in (*tables.scan(STATES, limit=1), *scan_back(tables, STATES, b"", END, 1))]
 
 
 def _progress(position: bytes, first: bytes, last: bytes) -> float:

@@ -95,17 +95,17 @@ class MxPair:
     def release(self, ids: Sequence[str], number: int) -> None:
         """Release these messages to all their recipients at one host, and discard them."""
         quarantine = self.quarantine(number)
-        for ident in ids:
-            for recipient in quarantine.show(ident, consistency="linearizable").recipients:
-                quarantine.release(ident, recipient.number)
-            quarantine.discard(ident)
+        for message_id in ids:
+            for recipient in quarantine.show(message_id, consistency="linearizable").recipients:
+                quarantine.release(message_id, recipient.number)
+            quarantine.discard(message_id)
         self.wait_for_queues()
 
     def clear(self) -> None:
         for each in self.instances:
             each.stop()
-        for ident in itertools.chain(*self.held().values()):
-            self.quarantine(1).discard(ident)
+        for message_id in itertools.chain(*self.held().values()):
+            self.quarantine(1).discard(message_id)
         self._arrivals.clear()
 
 

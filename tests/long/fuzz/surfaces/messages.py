@@ -77,9 +77,9 @@ def _act(victim: Victim, source: Source) -> None:
     elif action == 13:
         _bring(victim, source)
     elif action == 14:
-        ident = source.byte().to_bytes(16, "big")
+        request_id = source.byte().to_bytes(16, "big")
         replica.submit(
-            Operation("config", ident, 0, [["set", "k", source.value(2), "", "", "b", None]]), lambda *_: None
+            Operation("config", request_id, 0, [["set", "k", source.value(2), "", "", "b", None]]), lambda *_: None
         )
         replica.queries.ask(lambda: None, lambda error: None, within=source.choice((None, 1.0)))
     else:

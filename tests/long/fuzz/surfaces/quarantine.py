@@ -51,20 +51,31 @@ def command(source: Source, tables: ReadTables) -> Any:
     """
     kind = source.byte()
     there = read_page(tables, 0, b"", 4, 100_000)[0]
-    ident = source.choice(there).content.id if there and source.flag() else bytes([source.below(4)]) * 16
+    message_id = source.choice(there).content.id if there and source.flag() else bytes([source.below(4)]) * 16
     number, token = source.below(4), source.below(5) if source.byte() < 200 else source.integer()
     if kind < 80:
         recipients = [
             [source.choice(ADDRESSES), source.choice(ORCPTS), source.choice(NOTIFIES)] for _ in range(source.below(3))
         ]
         envelope = [source.choice(ADDRESSES), source.choice(("", "FULL", "x")), "", source.flag(), recipients]
-        made = ["capture", ident, envelope, bytes(32), source.below(9), "1", "", source.choice(TIMES), "mx1", bytes(32)]
+        made = [
+            "capture",
+            message_id,
+            envelope,
+            bytes(32),
+            source.below(9),
+            "1",
+            "",
+            source.choice(TIMES),
+            "mx1",
+            bytes(32),
+        ]
     elif kind < 150:
-        made = ["claim", ident, number, "id-1", "mx1", "root", source.choice(TIMES)]
+        made = ["claim", message_id, number, "id-1", "mx1", "root", source.choice(TIMES)]
     elif kind < 220:
-        made = ["finish", ident, number, token, source.flag(), "250", "root", "mx1"]
+        made = ["finish", message_id, number, token, source.flag(), "250", "root", "mx1"]
     elif kind < 240:
-        made = ["discard", ident, "root", "mx1"]
+        made = ["discard", message_id, "root", "mx1"]
     else:
         return source.value()
     place = source.below(64)
