@@ -28,7 +28,7 @@ def version() -> None:
     found["extension"] = raftcluster.EXTENSION_STATE
     pushed = raftcluster.installed_artefact()
     found |= {} if pushed is None else {"artefact": pushed.hash}
-    output.result(found, output.facts)
+    output.result(found, output.key_values)
 
 
 @click.command(cls=PlainCommand)

@@ -197,14 +197,14 @@ def schedule(folder: Path | None, every: float | None, keep: int | None, with_ma
 def _show_schedule(found: dict[str, Any]) -> None:
     shown = {**found, "every": f"{found['every'] / 3600:.4g} h", "next": output.moment(int(1000 * found["next"]))}
     shown["without_mail"] = not shown.pop("with_mail")
-    output.facts({name: value for name, value in shown.items() if value})
+    output.key_values({name: value for name, value in shown.items() if value})
 
 
 def _show_summary(found: dict[str, Any]) -> None:
     shown = {**found, "written_at": output.moment(1000 * found["written_at"])}
     for kind, counts in shown.pop("files").items():
         shown[kind] = {name: count for name, count in counts.items() if name != "missing_names"}
-    output.facts(shown)
+    output.key_values(shown)
 
 
 @click.command(cls=Command)

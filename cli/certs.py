@@ -148,7 +148,7 @@ def _wait(certificates: Any, number: int) -> None:
 def verify() -> None:
     """Verify the certificates and keys in the data directory. The node does not have to be running."""
     report = raftcluster.verify_certificates(data_directory())
-    output.result(asdict(report), output.facts)
+    output.result(asdict(report), output.key_values)
     if report.problems:
         raise raftcluster.Rejected(f"{len(report.problems)} problems: {'; '.join(report.problems)}")
 

@@ -184,7 +184,7 @@ def separable(cells: Sequence[Cell]) -> Sequence[Cell]:
     return [column(cell) if type(cell) is str else cell for cell in cells]
 
 
-def facts(named: Mapping[str, Cell]) -> None:
+def key_values(named: Mapping[str, Cell]) -> None:
     """Print names and values, one pair per line."""
     shown = {title(name): text(_value(name, value)) for name, value in named.items()}
     width = max(map(len, shown), default=0)
@@ -199,11 +199,11 @@ def document(value: Mapping[str, Any]) -> None:
     mappings as a table.
     """
     nested = {name: each for name, each in value.items() if isinstance(each, Mapping) or _is_records(each)}
-    facts({name: each for name, each in value.items() if name not in nested})
+    key_values({name: each for name, each in value.items() if name not in nested})
     for name, each in nested.items():
         echo()
         if isinstance(each, Mapping):
-            facts({f"{name} {key}": inner for key, inner in each.items()})
+            key_values({f"{name} {key}": inner for key, inner in each.items()})
         else:
             records(*dict.fromkeys(column for record in each for column in record))(each)
 

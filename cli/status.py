@@ -133,7 +133,7 @@ def _show_status(status: NodeStatus) -> None:
         _show_step(step)
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
     cluster = status.get("cluster")
-    facts: dict[str, object] = {
+    details: dict[str, object] = {
         "node": f"{status['name']} ({status['id']})",
         "cluster": f"{cluster} ({status['cluster_id']})" if cluster else status["cluster_id"],
         "role": status["role"],
@@ -167,5 +167,5 @@ def _show_status(status: NodeStatus) -> None:
         "export": _notable(export, without=("position", "sent")),
         "mail log": _notable(mail_log, without=("first", "last", "bytes")),
     }
-    shown = {name: value for name, value in facts.items() if value or name != "preferred"}
+    shown = {name: value for name, value in details.items() if value or name != "preferred"}
     output.document(shown | {name: value for name, value in optional.items() if value})

@@ -109,5 +109,5 @@ def _digest(transaction: Transaction, state: StoreState, generation: RunGenerati
     The metadata includes the run's root page and its row and page counts. Releases before 0.5 reuse a run without
     removing its digest, which then no longer matches.
     """
-    facts = [generation.number, transaction.stat(state.handles[run])["entries"], transaction.get(run.encode())]
-    return hashlib.sha256(codec.pack(facts) + content).digest()
+    metadata = [generation.number, transaction.stat(state.handles[run])["entries"], transaction.get(run.encode())]
+    return hashlib.sha256(codec.pack(metadata) + content).digest()

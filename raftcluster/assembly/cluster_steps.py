@@ -100,13 +100,13 @@ class ClusterSteps:
         if self._directory.is_port_closed():
             self._restarter.restart(partial(self._directory.set_port, is_open=True))
         node = self._node
-        address = tuple(node.facts["advertise"])
+        address = tuple(node.metadata["advertise"])
 
         def is_recorded() -> bool:
             me = node.api.members.get(node.api.id)
             return (me.host, me.port) == address
 
-        if node.facts.get("announce") and not self._restarter.wait_until(is_recorded, QUORUM_SECONDS):
+        if node.metadata.get("announce") and not self._restarter.wait_until(is_recorded, QUORUM_SECONDS):
             raise Unavailable("this host's new address is not recorded yet", subject=node.api.name, remedy="try again")
         return node
 
@@ -128,7 +128,7 @@ class ClusterSteps:
         join = partial(self._directory.join, member, address=address, token=token, reason=reason, progress=notes.add)
 
         def step() -> joining.Joined:
-            if token.id in self._node.facts.get(JOINED_WITH, ()):
+            if token.id in self._node.metadata.get(JOINED_WITH, ()):
                 return join()  # It only returns the earlier result.
             self._check_alone()
             if dry_run:
@@ -174,7 +174,7 @@ class ClusterSteps:
                 joining.write_bundle(folder, bundle)
                 parsed = joining.read_bundle(folder)
                 joined = joining.imported_earlier(self._directory.path, parsed)
-                if joined is not None and joined.cluster_id == parsed.facts.cluster_id:
+                if joined is not None and joined.cluster_id == parsed.info.cluster_id:
                     return joined
                 self._check_alone()
                 if joined is not None or not self._has_begun_to_join():
@@ -192,7 +192,7 @@ class ClusterSteps:
 
     def _has_begun_to_join(self) -> bool:
         node = self._node
-        return exists(exchange.staging_folder(node.directory, node.facts))
+        return exists(exchange.staging_folder(node.directory, node.metadata))
 
     def _check_alone(self) -> None:
         view, _ = read_own_view(self._node)
@@ -207,7 +207,7 @@ class ClusterSteps:
         event_id = self._commit_dismantling(confirm, reason, author)
 
         def has_restarted() -> bool:
-            left = self._node.facts.get(LEFT, {})
+            left = self._node.metadata.get(LEFT, {})
             return left.get("event_id") == event_id and not self._restarter.handover.is_restarting
 
         if not self._restarter.wait_until(has_restarted, TEARDOWN_SECONDS):
@@ -227,7 +227,7 @@ class ClusterSteps:
     def _leave(self, confirm: str, reason: str, author: str) -> None:
         node = self._node
         if confirm:
-            check_confirmed(node.facts, confirm)
+            check_confirmed(node.metadata, confirm)
         with suppress(Unavailable, Removed):  # The node has just lost its cluster.
             view, _ = read_own_view(node)
             if self._is_alone(view) and view.destruction is None:
@@ -259,7 +259,7 @@ class ClusterSteps:
                 "the cluster is still ending", subject=node.api.name, remedy="repeat the step"
             ) from obstacle
         if not is_confirmed:
-            cluster = node.facts["cluster"]
+            cluster = node.metadata["cluster"]
             text = (
                 f"cluster {cluster} cannot let {node.api.name} go now: {obstacle.message}. If the host leaves anyway, "
                 "there are two separate clusters, which may both have the same held messages and jobs"
@@ -293,7 +293,7 @@ class ClusterSteps:
                 self._restarter.wait_until(self._has_stopped, QUORUM_SECONDS)  # It is out, even if it is not told.
                 return
             # The partner has no vote, so the cluster ends with this host. Its tombstone tells the partner.
-            self._commit_dismantling(node.facts["cluster"], reason, author)
+            self._commit_dismantling(node.metadata["cluster"], reason, author)
         if not self._restarter.wait_until(self._has_stopped, DESTROY_TIMEOUT):
             raise InProgress("too few voters have signed the end of the cluster", subject=node.api.name)
 

@@ -171,7 +171,7 @@ class Node(CoreNode):
         """Open the directory. In a cluster without mail, refuse any mail settings before anything is stored."""
         super()._open_directory(path)
         if self._needed_features and not self.has_mail:
-            raise without_mail(self._facts["cluster"], self._needed_features[0])
+            raise without_mail(self._metadata["cluster"], self._needed_features[0])
 
     def _open_extensions(self) -> None:
         """Open the extensions, and expose the APIs of the mail extensions as attributes."""
@@ -243,7 +243,7 @@ class Node(CoreNode):
 
     def _mail_extensions(self, wanted: str) -> MailExtensions:
         if self._mail is None:
-            raise without_mail(self._facts["cluster"], wanted)
+            raise without_mail(self._metadata["cluster"], wanted)
         return self._mail
 
     if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.

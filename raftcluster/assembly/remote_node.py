@@ -180,7 +180,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         return self.status().get("mail", True)
 
     def about(self) -> dict[str, Value]:
-        """Return the node's `id` and `name`, and the facts that its extensions provide to workers.
+        """Return the node's `id` and `name`, and the info that its extensions provide to workers.
 
         Raises:
             NotRunning: The node did not answer in time.

@@ -182,7 +182,7 @@ class Restarter:
         view, invitations = read_own_view(node)
         if view.live().keys() != {node.api.id} or view.pending or view.destruction or invitations:
             return True
-        if given_up_members(node.facts, view) or self.directory.may_be_asked_for_tombstone():
+        if given_up_members(node.metadata, view) or self.directory.may_be_asked_for_tombstone():
             return True
         changes = node.api.query(
             "cluster", lambda rows, _: audit_trail.read_newest(rows, limits.SCAN_ROWS), consistency="local"

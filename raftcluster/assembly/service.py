@@ -226,7 +226,7 @@ class Service(CoreService[Node]):
             self._policy.settings = PolicySettings(self._policy_address, self._policy_deadline)
         elif self._needed_features:
             node.close()
-            raise without_mail(backend.facts["cluster"], self._needed_features[0])
+            raise without_mail(backend.metadata["cluster"], self._needed_features[0])
         return node
 
     @property
@@ -269,4 +269,4 @@ def _warn_about_mail_mismatch(backend: NodeBackend) -> None:
         difference = "with mail, but this host's settings have --no-mail"
     else:
         difference = "without mail, but this host's settings lack --no-mail"
-    log.warning("cluster %s was created %s; the node follows the cluster", backend.facts["cluster"], difference)
+    log.warning("cluster %s was created %s; the node follows the cluster", backend.metadata["cluster"], difference)

@@ -41,7 +41,7 @@ class RemoteLines(Lines):
     async def await_[T](
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
     ) -> T:
-        """Wait like `Lines.await_`, but fetch the node's facts first, so that an attempt never blocks on them."""
+        """Wait like `Lines.await_`, but fetch the node's info first, so that an attempt never blocks on it."""
 
         async def connected_attempt(is_repeated: bool) -> T:
             await self._client.connection().await_about(self._client.patience())

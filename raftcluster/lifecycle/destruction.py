@@ -54,7 +54,7 @@ from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.teardown_steps import Step, describe, from_notes, other_steps, removal
 from raftcluster.lifecycle.teardown_watch import unreached_error
-from raftcluster.membership.api import PING_TIMEOUT, POLL_INTERVAL, administer, check_note, facts_of, read
+from raftcluster.membership.api import PING_TIMEOUT, POLL_INTERVAL, administer, check_note, cluster_info, read
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.state.records import Member, rejected
@@ -153,11 +153,11 @@ class ClusterDestruction:
         """
         view = read(self._host)
         silent: set[str] = set()
-        if view.destruction is not None and confirm == facts_of(view).name:
+        if view.destruction is not None and confirm == cluster_info(view).name:
             event_id = view.destruction.event_id  # The other members may be gone by now, so do not ask for a quorum.
             silent = view.live().keys() - self._quorum().up
         elif keep_data:
-            if confirm == facts_of(view).name and (earlier := self._finished_leave()):
+            if confirm == cluster_info(view).name and (earlier := self._finished_leave()):
                 return earlier
             self.plan(keep_data=True)  # It raises if a member cannot keep its data.
             command = ["dismantle", str(uuid.uuid4()), confirm, every_node, reason]
@@ -222,7 +222,7 @@ class ClusterDestruction:
             raise try_again(
                 "endorsement-needed",
                 f"too few members are up to sign the tombstone; down: {', '.join(down)}",
-                subject=facts_of(view).name,
+                subject=cluster_info(view).name,
                 remedy=UNSIGNED_REMEDY,
             )
 
@@ -373,7 +373,7 @@ class ClusterDestruction:
     def progress(self) -> dict[str, Value]:
         """Implement `Teardown.progress`."""
         view = read(self._host)
-        facts = facts_of(view)
+        info = cluster_info(view)
         decided = view.destruction
         live = view.live()
         if decided is None or view.head is None:
@@ -388,7 +388,7 @@ class ClusterDestruction:
             "needed": signatures_awaited(view, self._quorum().voters),
             "recorded": [names.get(each, each) for each in decided.recorded],
             "missing": sorted(each.name for each in live.values() if each.node_id not in decided.recorded),
-            "tombstone": str(Archive(archive(self._directory.path)).tombstone(facts.cluster_id)),
+            "tombstone": str(Archive(archive(self._directory.path)).tombstone(info.cluster_id)),
             "notes": [] if view.is_dismantled else [*self._notes()],
         }
 

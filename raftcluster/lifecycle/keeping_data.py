@@ -277,18 +277,18 @@ def _save(
         if fault := state.examination.data_fault:
             raise StorageRefusal(fault.message, subject=fault.subject, remedy="first run `raftcluster recover`")
         view = state.view()
-        if (facts := view.facts) is None:  # The node has never run.
+        if (info := view.info) is None:  # The node has never run.
             return [], {}
         _check_alone(
             directory.path, old, [each.name for each in view.live().values() if each.node_id != old["node_id"]]
         )
         snapshot = state.snapshot()
         header = BackupHeader(
-            facts.cluster_id,
-            facts.name,
-            facts.product,
-            facts.realm,
-            facts.lab,
+            info.cluster_id,
+            info.name,
+            info.product,
+            info.realm,
+            info.lab,
             old["name"],
             machines.schemas(view.enabled),
             snapshot.index,

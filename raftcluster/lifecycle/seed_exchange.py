@@ -44,19 +44,19 @@ def obtain(path: Path) -> bytes | None:
     with suppress(RaftclusterError):
         check_may_run_node(path)
         with DataDirectory.open(path) as directory:
-            facts = directory.read_node()
-            keystore = Keystore(directory, facts["cluster_id"], facts["node_id"])
+            metadata = directory.read_node()
+            keystore = Keystore(directory, metadata["cluster_id"], metadata["node_id"])
             peers = [each for each in keystore.trust().peers.values() if each.node_id != keystore.node_id]
-            answers = ask_all("raftcluster-seed", partial(_ask, keystore, facts), peers, ASKING_SECONDS)
+            answers = ask_all("raftcluster-seed", partial(_ask, keystore, metadata), peers, ASKING_SECONDS)
             record = min(filter(hash_seed.is_record, answers.values()), default=hash_seed.new_record())
             directory.write(hash_seed.FILE, record)
             return record
     return None
 
 
-def _ask(keystore: Keystore, facts: Mapping[str, Any], peer: Peer) -> Value:
+def _ask(keystore: Keystore, metadata: Mapping[str, Any], peer: Peer) -> Value:
     """Return the seed in a member's hello, or None."""
-    listening_host, _ = facts["listen"]
+    listening_host, _ = metadata["listen"]
     with suppress(RaftclusterError, OSError):
         # The application is not loaded yet, so our hello echoes the member's product and schemas.
         with closing(dial_any_cluster(peer.address, listening_host)) as greeted:

@@ -85,7 +85,7 @@ class CoreNodeApi(NodeInterface, Closing):
     _auditor: Auditor
     _directory: DataDirectory
     _extensions: Extensions
-    _facts: dict[str, Any]
+    _metadata: dict[str, Any]
     """The content of node.json: the node's identity, its listen address, and its cluster."""
     _has_app: bool
     """Whether commands that work on the data directory need the --app option."""
@@ -141,17 +141,17 @@ class CoreNodeApi(NodeInterface, Closing):
     @property
     def id(self) -> str:
         """The node's id, a UUID. It stays the same across restarts, but a node that rejoins receives a new one."""
-        return str(self._facts["node_id"])
+        return str(self._metadata["node_id"])
 
     @property
     def name(self) -> str:
         """The node's name, by which people and commands refer to it."""
-        return str(self._facts["name"])
+        return str(self._metadata["name"])
 
     @property
     def cluster_id(self) -> str:
         """The id of the node's cluster, as returned by `init`."""
-        return str(self._facts["cluster_id"])
+        return str(self._metadata["cluster_id"])
 
     @property
     def failure(self) -> RaftclusterError | None:

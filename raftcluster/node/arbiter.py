@@ -26,32 +26,32 @@ ARBITER: Final = "arbiter"
 """The field that marks a node as an arbiter, both in node.json and in the hello that it sends to its peers."""
 
 
-def arbiter_hello(facts: Mapping[str, Any]) -> dict[str, bool]:
-    """Return the part of the hello that identifies an arbiter to its peers. `facts` is the content of node.json."""
-    return {ARBITER: True} if facts.get(ARBITER) else {}
+def arbiter_hello(metadata: Mapping[str, Any]) -> dict[str, bool]:
+    """Return the part of the hello that identifies an arbiter to its peers. `metadata` is the content of node.json."""
+    return {ARBITER: True} if metadata.get(ARBITER) else {}
 
 
-def arbiters(links: Links, facts: Mapping[str, Any]) -> set[str]:
-    """Return the ids of the arbiters among this node and its linked peers. `facts` is the content of node.json."""
+def arbiters(links: Links, metadata: Mapping[str, Any]) -> set[str]:
+    """Return the ids of the arbiters among this node and its linked peers. `metadata` is the content of node.json."""
     found = {peer for peer, link in links.links().items() if link.hello.get(ARBITER)}
-    if facts.get(ARBITER):
-        found.add(facts["node_id"])
+    if metadata.get(ARBITER):
+        found.add(metadata["node_id"])
     return found
 
 
 class Arbiter(Background):
     """Hands off leadership as soon as a suitable voter can take it. The thread runs only on an arbiter."""
 
-    def __init__(self, runtime: Runtime, links: Links, facts: Mapping[str, Any]) -> None:
+    def __init__(self, runtime: Runtime, links: Links, metadata: Mapping[str, Any]) -> None:
         super().__init__(
             "arbiter",
-            is_needed=bool(facts.get(ARBITER)),
+            is_needed=bool(metadata.get(ARBITER)),
             first_pause=ARBITER_LOOK_SECONDS,
             postpone_seconds=ARBITER_LOOK_SECONDS,
         )
         self._runtime = runtime
         self._links = links
-        self._facts = facts
+        self._metadata = metadata
 
     def _step(self) -> float:
         return ARBITER_RETRY_SECONDS if self._runtime.call(self._transfer) else ARBITER_LOOK_SECONDS
@@ -64,7 +64,7 @@ class Arbiter(Background):
         """
         if replica.leadership.is_bridging:
             return False
-        candidates = replica.journal.voters() - arbiters(self._links, self._facts)
+        candidates = replica.journal.voters() - arbiters(self._links, self._metadata)
         for peer in sorted(candidates):
             skew_ms = replica.leadership.skews.get(peer, 0.0)
             has_good_clock = abs(skew_ms) <= 1000 * limits.CLOCK_ALARM_SECONDS

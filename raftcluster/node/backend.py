@@ -40,7 +40,7 @@ class NodeBackend:
     directory: DataDirectory
     disk: DiskWatch
     extensions: Extensions
-    facts: Mapping[str, Any]
+    metadata: Mapping[str, Any]
     """The content of node.json: the node's identity, its listen address, and its cluster."""
     has_app: bool
     """Whether commands that work on the data directory need the --app option."""

@@ -41,7 +41,7 @@ class Exclusions(Background):
     def __init__(
         self,
         directory: DataDirectory,
-        facts: Mapping[str, Any],
+        metadata: Mapping[str, Any],
         replica: Replica,
         record: Callable[..., None],
         *,
@@ -49,8 +49,8 @@ class Exclusions(Background):
     ) -> None:
         """Read the stored evidence, and build the rollback detector, the dispatcher and the table comparer.
 
-        `facts` is the content of node.json. `record(event, **fields)` records an event, and must not block. `has_app`
-        is True if repair commands for this node need the --app option.
+        `metadata` is the content of node.json. `record(event, **fields)` records an event, and must not block.
+        `has_app` is True if repair commands for this node need the --app option.
 
         Raises:
             Excluded: The evidence shows that this node is excluded.
@@ -58,12 +58,12 @@ class Exclusions(Background):
         """
         super().__init__("receipts")
         self._directory = directory
-        self._facts = facts
+        self._metadata = metadata
         self._replica = replica
         self._record = record
         self._has_app = has_app
         self._file = SectorFile(directory.path / Part.RECEIPTS)
-        evidence = read_evidence(directory, facts["cluster_id"])
+        evidence = read_evidence(directory, metadata["cluster_id"])
         if replica.me in evidence.excluded:
             self._stop(evidence.excluded[replica.me], evidence)
         self._saves: deque[tuple[dict[str, Any], Callable[[bool], None]]] = deque()
@@ -122,10 +122,10 @@ class Exclusions(Background):
         At startup, pass the evidence from the file as `stored`. The other members are then contacted to determine the
         error's remedy, so `stored` must not be passed on the tick thread.
         """
-        name = self._facts["name"]
+        name = self._metadata["name"]
         step = stored_step(
             self._directory,
-            self._facts,
+            self._metadata,
             MemberStanding.DAMAGED,
             ask=stored is not None,
             has_app=self._has_app,
@@ -158,7 +158,7 @@ class Exclusions(Background):
     def _write(self, evidence: Mapping[str, Any]) -> bool:
         """Save the evidence, and return True on success."""
         try:
-            self._file.write(evidence_parts(self._facts["cluster_id"], evidence))
+            self._file.write(evidence_parts(self._metadata["cluster_id"], evidence))
         except StorageRefusal as error:
             log.debug("receipts are not saved: %s", error)  # The log's store raises the alarm about this disk.
             return False

@@ -13,9 +13,9 @@ from raftcluster.objects.handle import ObjectReads
 class ExtensionView:
     """An `ExtendedNode`: it has the node's own attributes, and two that are public only for extensions."""
 
-    def __init__(self, node: object, facts: Mapping[str, Any]) -> None:
+    def __init__(self, node: object, metadata: Mapping[str, Any]) -> None:
         self._node = node
-        self.facts = facts
+        self.facts = metadata
 
     @property
     def objects(self) -> ObjectReads:

@@ -159,13 +159,13 @@ class Extensions:
         return _joined(self._ask("metrics", hook_answers.metrics, taken))
 
     def worker_facts(self) -> dict[str, Value]:
-        """Return the facts that the extensions provide to workers.
+        """Return the info that the extensions provide to workers.
 
-        Raises `Unavailable` while the node is too busy, because a worker must not start with incomplete facts.
+        Raises `Unavailable` while the node is too busy, because a worker must not start with incomplete info.
         """
         had_data = self._has_data()  # Read first, because the data may arrive while the hooks run.
-        facts = _merged(self._ask("worker_facts", hook_answers.keys, _WORKER_FACTS, may_be_stale=False))
-        return facts if had_data or not facts else {**facts, PROVISIONAL: True}
+        info = _merged(self._ask("worker_facts", hook_answers.keys, _WORKER_FACTS, may_be_stale=False))
+        return info if had_data or not info else {**info, PROVISIONAL: True}
 
     def overview_answer(self) -> dict[str, Any]:
         return _merged(self._ask("overview_answer", hook_answers.keys, ["status"]))

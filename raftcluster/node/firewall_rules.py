@@ -79,7 +79,7 @@ def firewall_reconciler(
     host: Host,
     mesh: Mesh,
     directory: DataDirectory,
-    facts: dict[str, Any],
+    metadata: dict[str, Any],
     keystore: Keystore,
     recorder: Recorder,
     nft: Nft | None,
@@ -92,7 +92,7 @@ def firewall_reconciler(
     `address` returns a member's current address, which may be newer than the one in its record. `given_up` returns the
     addresses of the former members for which a recovered node still looks.
     """
-    if not facts.get("firewall"):
+    if not metadata.get("firewall"):
         return None
     removals = RemovalWatch(host, mesh)
 
@@ -100,7 +100,7 @@ def firewall_reconciler(
         view, invitations = host.query(
             "cluster", lambda rows, now: (ClusterView.read(rows, now), ClusterTables(rows).invitations())
         )
-        if view.facts is None or view.revision < keystore.trust().revision or host.id not in view.live():
+        if view.info is None or view.revision < keystore.trust().revision or host.id not in view.live():
             raise Unavailable("the tables are older than what this node knows", subject=host.id)
         others = [each for each in view.live().values() if each.node_id != host.id]
         current_hosts = {current_host for current_host, _ in map(address, others)}
@@ -121,10 +121,10 @@ def firewall_reconciler(
         is_member = any(peer.address[0] == name for peer in mesh.peers.values())
         return mesh.resolver.addresses(name, is_patient=True) if is_member else sockets.addresses(name)
 
-    _, port = facts["listen"]
+    _, port = metadata["listen"]
     reconciler = FirewallReconciler(
         directory,
-        table_name(facts["node_id"]),
+        table_name(metadata["node_id"]),
         port,
         wanted_rules,
         recorder.note,
@@ -141,9 +141,9 @@ def firewall_reconciler(
     return reconciler
 
 
-def invitation_resolver(facts: dict[str, Any]) -> Callable[[str], list[str]] | None:
+def invitation_resolver(metadata: dict[str, Any]) -> Callable[[str], list[str]] | None:
     """Return the function that resolves an invited host's addresses, or None if no firewall needs them."""
-    return sockets.addresses if facts.get("firewall") else None
+    return sockets.addresses if metadata.get("firewall") else None
 
 
 def _invited_hosts(view: ClusterView, invitations: Iterable[Invitation]) -> dict[str, int]:

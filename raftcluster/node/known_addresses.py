@@ -14,9 +14,9 @@ from raftcluster.transport.resolver import MemberResolver
 _FIELD: Final = "known_addresses"
 
 
-def stored(facts: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the IP addresses of each host name in `facts`, the content of node.json. Ignore malformed ones."""
-    known = facts.get(_FIELD)
+def stored(metadata: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the IP addresses of each host name in `metadata`, the content of node.json. Ignore malformed ones."""
+    known = metadata.get(_FIELD)
     if not isinstance(known, dict):
         return {}
     return {host: addresses for host, addresses in known.items() if _is_address_list(addresses)}
@@ -29,7 +29,7 @@ def _is_address_list(value: object) -> bool:
 def save(directory: DataDirectory, resolver: MemberResolver, member_hosts: list[str]) -> None:
     """Store the addresses of `member_hosts` and of the host that this node listens on, and forget all others."""
     with suppress(RaftclusterError):  # The next call retries. Disk errors have their own alarm.
-        facts = directory.read_node()
-        known = resolver.last_known([*member_hosts, facts["listen"][0]])
-        if known != stored(facts):
+        metadata = directory.read_node()
+        known = resolver.last_known([*member_hosts, metadata["listen"][0]])
+        if known != stored(metadata):
             directory.update_node(**{_FIELD: known})

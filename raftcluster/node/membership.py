@@ -57,7 +57,7 @@ class NodeMembership:
         self,
         storage: NodeStorage,
         replication: Replication,
-        facts: dict[str, Any],
+        metadata: dict[str, Any],
         config: Config,
         *,
         features: Sequence[str],
@@ -74,7 +74,7 @@ class NodeMembership:
     ) -> None:
         """Build the components. The caller starts those that `threads` returns.
 
-        `facts` is the content of node.json, and `features` are the features that the application supports. `sign`
+        `metadata` is the content of node.json, and `features` are the features that the application supports. `sign`
         replaces the child process that issues certificates. `destroy_notes` returns the extensions' additions to the
         plan for destroying the cluster. `prepare_report` is passed on to the `Reconciler`, and `catching_up` and
         `inventory` to the `Admission`.
@@ -89,7 +89,7 @@ class NodeMembership:
         system_log = storage.recorder.system_log
         self._storage = storage
         self._replication = replication
-        self._facts = facts
+        self._metadata = metadata
         self._config = config
         self._listed_observers = roster.observers if roster else frozenset[str]()
 
@@ -97,7 +97,7 @@ class NodeMembership:
 
         # The APIs for operators and applications.
         voters = EngineVoters(host, mesh)
-        resolve = invitation_resolver(facts)
+        resolve = invitation_resolver(metadata)
         self.members = Members(
             host,
             resolve,
@@ -126,7 +126,7 @@ class NodeMembership:
         )
 
         # The components that handle join requests.
-        self._inviter = Inviter(host, facts["cluster"], roster, lambda: self.members, mesh) if roster else None
+        self._inviter = Inviter(host, metadata["cluster"], roster, lambda: self.members, mesh) if roster else None
         self._admission = Admission(
             host,
             on_refused=on_refused,
@@ -171,7 +171,7 @@ class NodeMembership:
             host,
             mesh,
             directory,
-            facts,
+            metadata,
             keystore,
             storage.recorder,
             nft,
@@ -188,13 +188,13 @@ class NodeMembership:
 
         # The announcer, the tombstone search and the inquiry act when members fail to connect: this node may have
         # moved, or the cluster may have been destroyed or recovered while it was away.
-        announcer = address_change.AddressAnnouncer(host, directory, self._facts, mesh.open_stream)
+        announcer = address_change.AddressAnnouncer(host, directory, self._metadata, mesh.open_stream)
         tombstone_search = TombstoneSearch(
-            self._facts["cluster_id"],
+            self._metadata["cluster_id"],
             lambda: self._replication.keystore.trust().peers.values(),
             lambda: not host.call(lambda replica: replica.has_leader),
             self.bury,
-            lambda: Archive(archive(directory.path)).find(self._facts["cluster_id"]),
+            lambda: Archive(archive(directory.path)).find(self._metadata["cluster_id"]),
             origin=mesh.address[0],
         )
         parts = (self._firewall, self.reconciler, self._inviter, self._inquiry, announcer, tombstone_search)
@@ -220,7 +220,7 @@ class NodeMembership:
     @property
     def own_address(self) -> Address:
         """The address that this node advertises."""
-        host, port = self._facts["advertise"]
+        host, port = self._metadata["advertise"]
         return host, port
 
     def standings(self, view: ClusterView) -> dict[str, MemberStanding]:
@@ -228,7 +228,7 @@ class NodeMembership:
 
         This node's own state is included if the problem lies with this node.
         """
-        me = self._facts["node_id"]
+        me = self._metadata["node_id"]
         standings = self._inquiry.standings()
         # A member that missed a renewal will catch up. One that took part in it must have been rolled back.
         current = {peer for peer, member in view.live().items() if not member.asleep_since}
@@ -246,7 +246,7 @@ class NodeMembership:
             standings[me] = MemberStanding.UNACCEPTED
         elif "key-lost" in self.reconciler.alarms():
             standings[me] = MemberStanding.DAMAGED
-        elif "alone" in self.reconciler.alarms() and address_change.is_unannounced(self._facts, view):
+        elif "alone" in self.reconciler.alarms() and address_change.is_unannounced(self._metadata, view):
             standings[me] = MemberStanding.MOVED
         return standings
 
@@ -290,7 +290,7 @@ class NodeMembership:
 
     def _locate(self, member: Member) -> Address:
         """Return a member's address as this node knows it, even if the cluster has not recorded that address yet."""
-        if member.node_id == self._facts["node_id"] and self._storage.directory.read_node().get("announce"):
+        if member.node_id == self._metadata["node_id"] and self._storage.directory.read_node().get("announce"):
             return self.own_address
         return self.reconciler.address(member)
 
@@ -321,4 +321,4 @@ class NodeMembership:
         directory = self._storage.directory
         mark_removed(directory)
         self._storage.recorder.note("node-removed")
-        self._replication.runtime.post(lambda: check_not_removed(directory, self._facts))
+        self._replication.runtime.post(lambda: check_not_removed(directory, self._metadata))

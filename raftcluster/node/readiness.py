@@ -87,7 +87,7 @@ class Readiness:
         while self._runtime.failure is None and "incompatible" not in self._reconciler.alarms():
             with suppress(Unavailable):
                 view = self._runtime.query("cluster", ClusterView.read, consistency="local")
-                if view.facts is not None and {*self._features} <= {*view.enabled}:
+                if view.info is not None and {*self._features} <= {*view.enabled}:
                     return
             if time.monotonic() >= end:
                 raise Unavailable(
@@ -100,7 +100,7 @@ class Readiness:
     def _catch_up(self, end: float) -> None:
         """Make one attempt to become ready before the monotonic time `end`. Raises `Unavailable`."""
         view = self._runtime.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
-        if view.facts is None:
+        if view.info is None:
             raise Unavailable("the cluster's genesis is not committed yet", subject=self._runtime.name)
         self._wait_for_features(view)
         self._announce_objects(end)

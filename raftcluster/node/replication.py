@@ -46,7 +46,7 @@ class Replication:
     def __init__(
         self,
         storage: NodeStorage,
-        facts: Mapping[str, Any],
+        metadata: Mapping[str, Any],
         machines: MachineSet,
         introduction: Mapping[str, Any],
         surroundings: Surroundings,
@@ -58,8 +58,8 @@ class Replication:
     ) -> None:
         """Build the components, and register their cleanup with `undo`.
 
-        `facts` is the content of node.json. `introduction` holds the application's own fields of the hello, such as its
-        product. `on_health` is called on the tick thread when the storage fails or recovers.
+        `metadata` is the content of node.json. `introduction` holds the application's own fields of the hello, such as
+        its product. `on_health` is called on the tick thread when the storage fails or recovers.
 
         Raises `DataVersion` if `machines` lacks a state machine that previously ran in this directory, because its
         acknowledged commands would be lost, or if the node has other members and a higher schema lacks its migration.
@@ -68,25 +68,25 @@ class Replication:
         self._storage = storage
         self._machines = machines
         self._on_entry = surroundings.on_entry
-        self._has_rejoined = bool(facts.get(REJOINED))
+        self._has_rejoined = bool(metadata.get(REJOINED))
         self._record = machine_record.check(directory, machines, storage.log.load, storage.tables)
         self.machines_hello = machines.hello(checkpoint_features(storage.tables))
         """The fields of the hello that name the state machines. A migration changes them."""
 
         self.hello = {
-            "name": facts["name"],
+            "name": metadata["name"],
             "messages": list(messages.ADDED),
             **introduction,
             **self.machines_hello,
-            **public_statement(directory.path, facts),
-            **arbiter_hello(facts),
-            **mail_field(has_mail(facts)),
+            **public_statement(directory.path, metadata),
+            **arbiter_hello(metadata),
+            **mail_field(has_mail(metadata)),
         }
         """The fields that this node sends to each peer when a link is established."""
-        self.keystore = Keystore(directory, facts["cluster_id"], facts["node_id"])
-        self.mesh = undo.enter_context(closing(self._make_mesh(facts, surroundings)))
+        self.keystore = Keystore(directory, metadata["cluster_id"], metadata["node_id"])
+        self.mesh = undo.enter_context(closing(self._make_mesh(metadata, surroundings)))
 
-        self.runtime = Runtime(self.mesh, facts["node_id"], facts["name"])
+        self.runtime = Runtime(self.mesh, metadata["node_id"], metadata["name"])
         """Runs the tick thread, which drives the replica."""
         self.seed = SeedKeeper(directory, self.mesh)
         self.runtime.on_hello = self.seed.on_hello
@@ -97,8 +97,8 @@ class Replication:
         # The log's first index as of the last checkpoint. Unlike the journal, it may be read from any thread.
         self._first_index = 0
         self.replica = Replica(
-            facts["node_id"],
-            [facts["founder"]],
+            metadata["node_id"],
+            [metadata["founder"]],
             machines.running(),
             storage.log,
             storage.tables,
@@ -185,19 +185,19 @@ class Replication:
         )
         return {"copy-outrun": text}
 
-    def _make_mesh(self, facts: Mapping[str, Any], surroundings: Surroundings) -> Mesh:
+    def _make_mesh(self, metadata: Mapping[str, Any], surroundings: Surroundings) -> Mesh:
         trust = self.keystore.trust()
         identity = self.keystore.identity(trust.presented)
         roots = self.keystore.roots(trust.trusted)
-        host, port = facts["listen"]
-        advertised_host, _ = facts["advertise"]
+        host, port = metadata["listen"]
+        advertised_host, _ = metadata["advertise"]
         return Mesh(
             identity,
             roots,
             (host, port),
             self.hello,
             advertised_host=advertised_host,
-            known_addresses=known_addresses.stored(facts),
+            known_addresses=known_addresses.stored(metadata),
             can_reach=surroundings.can_reach,
         )
 

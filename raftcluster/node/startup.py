@@ -1,6 +1,6 @@
 """Checks and updates a data directory while its node starts.
 
-In all functions, `facts` is the content of node.json. Those that change the file also change `facts` in place.
+In all functions, `metadata` is the content of node.json. Those that change the file also change `metadata` in place.
 """
 
 from __future__ import annotations
@@ -34,29 +34,29 @@ from raftcluster.transport import mint
 log = get_queued_logger("raftcluster.node")
 
 
-def read_facts(directory: DataDirectory) -> dict[str, Any]:
+def read_metadata(directory: DataDirectory) -> dict[str, Any]:
     """Return the content of node.json. Raises `Refusal` or a subclass if no node may start in this directory."""
     check_finished(directory.path)
-    facts = directory.read_node()
-    check_not_removed(directory, facts)
-    return facts
+    metadata = directory.read_node()
+    check_not_removed(directory, metadata)
+    return metadata
 
 
-def current_roster(facts: dict[str, Any], roster: Roster | None) -> Roster | None:
+def current_roster(metadata: dict[str, Any], roster: Roster | None) -> Roster | None:
     """Return `roster`, or None if it lists the cluster that this node has left, whose hosts are no longer its peers."""
-    if roster is None or LEFT not in facts or roster.hosts.keys().isdisjoint(facts[LEFT]["members"]):
+    if roster is None or LEFT not in metadata or roster.hosts.keys().isdisjoint(metadata[LEFT]["members"]):
         return roster
     log.warning("the list of peers is ignored, because this host has left their cluster; remove it from the settings")
     return None
 
 
-def store_arguments(directory: DataDirectory, facts: dict[str, Any], product: str, arbiter: bool | None) -> None:
+def store_arguments(directory: DataDirectory, metadata: dict[str, Any], product: str, arbiter: bool | None) -> None:
     """Save the arguments of `Node.open` that persist across restarts."""
     if not has_run(directory):
-        facts |= creation.name_product(directory, facts, product)
-    if arbiter is not None and arbiter != facts.get(ARBITER, False):
-        facts[ARBITER] = arbiter
-        directory.write_node(facts)
+        metadata |= creation.name_product(directory, metadata, product)
+    if arbiter is not None and arbiter != metadata.get(ARBITER, False):
+        metadata[ARBITER] = arbiter
+        directory.write_node(metadata)
 
 
 def protect_files(directory: DataDirectory, folders: Sequence[str]) -> None:
@@ -122,36 +122,40 @@ def exposure_alarms(directory: DataDirectory, roster: Roster | None) -> dict[str
     return _alarm("exposed", "; ".join(faults)) if faults else {}
 
 
-def named_features(facts: dict[str, Any], features: Sequence[str] | None) -> Sequence[str]:
+def named_features(metadata: dict[str, Any], features: Sequence[str] | None) -> Sequence[str]:
     """Return `features`. If it is None, return the features that `restore` assumed the application to support."""
-    return facts.get(ASSUMED, ()) if features is None else features
+    return metadata.get(ASSUMED, ()) if features is None else features
 
 
-def settle_features(directory: DataDirectory, facts: dict[str, Any], features: Sequence[str] | None) -> dict[str, str]:
+def settle_features(
+    directory: DataDirectory, metadata: dict[str, Any], features: Sequence[str] | None
+) -> dict[str, str]:
     """Return the `features` alarm if the node relies on features that `restore` assumed, or else an empty dict.
 
     Once the application passes `features`, the assumed ones are removed from node.json.
     """
-    assumed = ", ".join(facts.get(ASSUMED, ()))
+    assumed = ", ".join(metadata.get(ASSUMED, ()))
     if features is None and assumed:
         text = (
             f"the restored data needs {assumed}; name the features that this program supports with features=[...], "
             "or name the program with --app"
         )
         return _alarm("features", text)
-    if facts.pop(ASSUMED, None):
-        directory.write_node(facts)
+    if metadata.pop(ASSUMED, None):
+        directory.write_node(metadata)
     return {}
 
 
-def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: ClusterFacts | None, product: str) -> None:
+def follow_product(
+    directory: DataDirectory, metadata: dict[str, Any], cluster: ClusterFacts | None, product: str
+) -> None:
     """Update the product name in node.json once the cluster has switched to the application's product name."""
     if cluster is None:
         return
     name = product_name(product)
-    if name == product_name(cluster.product) and name != product_name(facts["product"]):
-        facts["product"] = product
-        directory.write_node(facts)
+    if name == product_name(cluster.product) and name != product_name(metadata["product"]):
+        metadata["product"] = product
+        directory.write_node(metadata)
 
 
 def is_founding(directory: DataDirectory) -> bool:

@@ -36,7 +36,7 @@ class StatusReader:
 
     def __init__(
         self,
-        facts: dict[str, Any],
+        metadata: dict[str, Any],
         replication: Replication,
         machines: MachineSet,
         config: Config,
@@ -45,7 +45,7 @@ class StatusReader:
         extensions: Extensions,
         own_vote: OwnVote,
     ) -> None:
-        self._facts = facts
+        self._metadata = metadata
         self._replication = replication
         self._machines = machines
         self._config = config
@@ -69,7 +69,7 @@ class StatusReader:
         # All tables are read in one call, because waking the tick thread costs more than these reads.
         own, matched, config_revision, config_applied, members, preferred = self._runtime.call(
             lambda replica: (
-                node_status(replica, self._facts, self._runtime.failure),
+                node_status(replica, self._metadata, self._runtime.failure),
                 match_indexes(replica),
                 self._config.revision(),
                 self._config.reports(),
@@ -84,7 +84,7 @@ class StatusReader:
             warnings.append(f"this node was renamed to {names[self._runtime.id]}: restart it")
         if hash_seed.is_outdated(self._replication.seed.record):
             warnings.append(RESTART_WARNING)
-        arbiter_ids = arbiters(self._mesh, self._facts)
+        arbiter_ids = arbiters(self._mesh, self._metadata)
         voters = sum(each.role == "voter" for each in members)
         for member in members:
             if member.name in preferred and (member.node_id in arbiter_ids or member.role == "observer"):
@@ -95,9 +95,9 @@ class StatusReader:
             "config_revision": config_revision,
             "config_applied": config_applied,
             "warnings": warnings,
-            "cluster": self._facts["cluster"],
-            "mail": has_mail(self._facts),
-            "two_hosts": two_hosts_note(has_mail=has_mail(self._facts)) if voters == 2 else "",
+            "cluster": self._metadata["cluster"],
+            "mail": has_mail(self._metadata),
+            "two_hosts": two_hosts_note(has_mail=has_mail(self._metadata)) if voters == 2 else "",
             "schemas": dict(self._replication.migrator.schemas),
             "copies": self._replication.copies(),
             "arbiters": sorted(names.get(each, each) for each in arbiter_ids),
@@ -114,7 +114,7 @@ class StatusReader:
         return cast(NodeStatus, {**status, **added})
 
 
-def node_status(replica: Replica, facts: Mapping[str, Any], failure: RaftclusterError | None) -> ReplicaStatus:
+def node_status(replica: Replica, metadata: Mapping[str, Any], failure: RaftclusterError | None) -> ReplicaStatus:
     """Return the state of the node itself. Runs on the tick thread, and never blocks."""
     engine = replica.engine
     journal = replica.journal
@@ -122,8 +122,8 @@ def node_status(replica: Replica, facts: Mapping[str, Any], failure: Raftcluster
     voters = journal.voters()
     return {
         "id": me,
-        "name": facts["name"],
-        "cluster_id": facts["cluster_id"],
+        "name": metadata["name"],
+        "cluster_id": metadata["cluster_id"],
         "role": _role(engine.is_leader, me, voters, is_observer=engine.is_observer(me)),
         "leader": engine.leader,
         "term": engine.term,

@@ -24,7 +24,7 @@ class NodeStorage:
     def __init__(
         self,
         directory: DataDirectory,
-        facts: Mapping[str, Any],
+        metadata: Mapping[str, Any],
         system_log: SystemLog,
         event_kinds: Iterable[EventKind],
         undo: ExitStack,
@@ -35,11 +35,11 @@ class NodeStorage:
         self.directory = directory
 
         # The event log is opened first, because problems with the other stores are recorded as events.
-        recorder = Recorder(EventLog(directory.events), facts, system_log, kinds=event_kinds)
+        recorder = Recorder(EventLog(directory.events), metadata, system_log, kinds=event_kinds)
         self.recorder = undo.enter_context(closing(recorder))
 
         examination = examine(directory)
-        refuse_damaged(directory, facts, examination, has_app=has_app)
+        refuse_damaged(directory, metadata, examination, has_app=has_app)
         self.log = undo.enter_context(closing(LogStore(directory.log, stored=examination.log)))
         self.tables = undo.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self.log.written)))
         self.local = LocalStore(undo.enter_context(closing(LocalDatabase(directory.local))))

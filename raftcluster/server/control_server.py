@@ -100,12 +100,12 @@ class ControlServer(CallServer):
             return work
         return lambda **changed: bind(offered._replace(owner=steps.reachable_node()), message, connection)(**changed)
 
-    def _facts(self) -> dict[str, Value]:
-        """Return the facts about the node, with those for workers, because a `Client` can do all that they can."""
+    def _node_info(self) -> dict[str, Value]:
+        """Return the node's info, with that for workers, because a `Client` can do all that they can."""
         try:
-            return {**self._backend.extensions.worker_facts(), **super()._facts()}
+            return {**self._backend.extensions.worker_facts(), **super()._node_info()}
         except RaftclusterError:  # An operator needs this socket most while the node is in trouble.
-            return {**self._about, **super()._facts()}
+            return {**self._about, **super()._node_info()}
 
 
 class GroupServer(ControlServer):
@@ -126,9 +126,9 @@ class GroupServer(ControlServer):
         await super()._open(loop)
         self._directory.chmod(grant)
 
-    def _facts(self) -> dict[str, Value]:
-        """Return only the node's own facts. Those that its extensions provide to workers may be confidential."""
-        return CallServer._facts(self)  # noqa: SLF001
+    def _node_info(self) -> dict[str, Value]:
+        """Return only the node's own info. What its extensions provide to workers may be confidential."""
+        return CallServer._node_info(self)  # noqa: SLF001
 
     def _author(self, connection: ClientConnection) -> str:
         """Return the name of the client's user, as identified by the kernel."""
@@ -183,8 +183,8 @@ class WaitingServer(CallServer):
             directory = Path(self.path).parent
             directory.chmod(directory.stat().st_mode | 0o011)
 
-    def _facts(self) -> dict[str, Value]:
-        """Return no facts, since there is no node."""
+    def _node_info(self) -> dict[str, Value]:
+        """Return no info, since there is no node."""
         return {}
 
     def _reason_to_refuse(self, connection: ClientConnection) -> NotRunning:

@@ -319,7 +319,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         if self._worker_server is not None:
             added["workers"] = {"path": self._worker_server.path, **self._worker_server.stats()}
         if self._web is not None:
-            added["web"] = self._web.facts()
+            added["web"] = self._web.status()
         return added
 
 

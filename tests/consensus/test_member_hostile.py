@@ -58,8 +58,8 @@ class AttackedCluster:
 
     def _identity(self, path: Path) -> Identity:
         with DataDirectory.open(path) as directory:
-            facts = directory.read_node()
-            keystore = Keystore(directory, facts["cluster_id"], facts["node_id"])
+            metadata = directory.read_node()
+            keystore = Keystore(directory, metadata["cluster_id"], metadata["node_id"])
             return keystore.identity(keystore.trust().presented)
 
     @property

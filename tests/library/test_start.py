@@ -308,7 +308,7 @@ def test_worker_keeps_its_last_known_settings_while_the_node_is_unsynced(site: P
         pass
     with started(site, "empty") as (_, worker):
         assert {(each.action, each.text) for each in verdicts(worker, MAIL)} == {("defer", "Later")}
-        assert worker.about()["host"] == "empty"  # An application's facts may describe the running process.
+        assert worker.about()["host"] == "empty"  # An application's info may describe the running process.
 
 
 def test_node_closes_policy_connections_until_it_has_caught_up(site: Path) -> None:

@@ -180,7 +180,7 @@ def test_node_from_the_old_cluster_rejects_writes_after_a_recovery(split: Cluste
 @pytest.mark.nightly
 def test_voter_left_out_of_a_recovery_stays_read_only_after_a_restart(split: Cluster) -> None:
     assert "members remove" not in split.nodes[1].status()["alarms"]["recovered"]
-    first_recovery = split.nodes[0]._facts["recovered_from"]["decided_at"]
+    first_recovery = split.nodes[0]._metadata["recovered_from"]["decided_at"]
     (held,) = (split.path(1) / "quarantine").iterdir()
     split.stop(0)
     split.stop(1)
@@ -246,8 +246,8 @@ def test_removed_host_cannot_block_writes_to_a_recovered_cluster(
         survivor = cluster.start(0)
         assert (
             recovery_statement.given_up_members(
-                survivor._facts, survivor.query("cluster", ClusterView.read, consistency="local")
+                survivor._metadata, survivor.query("cluster", ClusterView.read, consistency="local")
             )
             == {}
         )
-        assert recovery_statement.public_statement(cluster.path(0), survivor._facts)["given_up"] is True
+        assert recovery_statement.public_statement(cluster.path(0), survivor._metadata)["given_up"] is True

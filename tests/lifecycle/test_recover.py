@@ -191,7 +191,7 @@ def test_members_left_out_of_a_recovery_raise_an_alarm(template: ClusterWithoutQ
         token = str(recovered.members.invite(f"mx{template.others[0]}"))
         raftcluster.join(
             tmp_path / "anew",
-            address=(recovered._facts["listen"][0], recovered._facts["listen"][1]),
+            address=(recovered._metadata["listen"][0], recovered._metadata["listen"][1]),
             token=token,
             node=f"mx{template.others[0]}",
             listen=("127.0.0.1", free_ports(1)[0]),

@@ -126,8 +126,8 @@ def test_two_of_five_nodes_rejoin_with_a_custom_state_machine(tmp_path: Path, mo
         new = cluster.start(0)
         wait_until_all_vote(cluster)
         assert done.former_id == old.id != new.id == done.node_id
-        of_this_rejoin = {"rejoined": True, "former_id": old.id, "joined_with": new._facts["joined_with"]}
-        assert new._facts == {**old._facts, "node_id": new.id, **of_this_rejoin}
+        of_this_rejoin = {"rejoined": True, "former_id": old.id, "joined_with": new._metadata["joined_with"]}
+        assert new._metadata == {**old._metadata, "node_id": new.id, **of_this_rejoin}
         assert new.config.local.get("local/mine") == 7
         assert new.propose("counter", "mail") == total + 1
 
@@ -331,5 +331,5 @@ def test_slow_member_removal_is_not_mistaken_for_clock_skew(tmp_path: Path, monk
     with Cluster(tmp_path, 3) as cluster:
         former_id = cluster.nodes[2].id
         cluster.stop(2)
-        only_member_asked = tuple(cluster.nodes[0]._facts["advertise"])
+        only_member_asked = tuple(cluster.nodes[0]._metadata["advertise"])
         assert raftcluster.rejoin(cluster.path(2), address=only_member_asked).former_id == former_id

@@ -8,9 +8,9 @@ from raftcluster.membership.reconciliation.actions import NodeState
 from raftcluster.membership.state.records import SCHEMA
 from tests.support.cluster_log import Log, genesis
 
-FACTS = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]
+CLUSTER_INFO = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]
 FOUNDER = ["n1", "mx1.example.org", "192.0.2.1", 9777, "mta/1.0"]
-GENESIS = genesis(FACTS, FOUNDER)
+GENESIS = genesis(CLUSTER_INFO, FOUNDER)
 SINGLE_LEADER = NodeState("n1", True, 0, {}, {1}, {1}, 1, (1,), {}, voters={"n1"}, rooted={1})
 
 

@@ -79,9 +79,9 @@ def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -
 def test_first_member_is_a_voter(host: LocalHost) -> None:
     (founder,) = make_members(host).list()
     assert (founder.name, founder.host, founder.port, founder.role) == ("mx1.example.org", "192.0.2.1", 9777, "voter")
-    facts = make_members(host).facts()
-    assert facts.name == "mail"
-    assert facts.founder == founder.node_id
+    info = make_members(host).facts()
+    assert info.name == "mail"
+    assert info.founder == founder.node_id
     assert make_members(host).get(founder.node_id) == make_members(host).get("MX1.example.org.") == founder
 
 

@@ -15,7 +15,7 @@ from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
 from tests.support.cluster_log import Log, genesis, pin
 from tests.support.histories import shorten_histories
 
-FACTS = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]
+CLUSTER_INFO = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]
 FOUNDER = ["n1", "mx1", "192.0.2.1", 9777, "mta/1.0"]
 JOINER = ["n2", "mx2", "192.0.2.2", 9777, "mta/1", SCHEMA, "standalone", "t2", b"csr-n2".ljust(32), b"csr-n2"]
 
@@ -37,7 +37,7 @@ class AuditedLog(Log):
 
 def founded() -> AuditedLog:
     log = AuditedLog()
-    log.apply_attributed(*genesis(FACTS, FOUNDER))
+    log.apply_attributed(*genesis(CLUSTER_INFO, FOUNDER))
     return log
 
 
@@ -98,7 +98,7 @@ def test_audit_entry_records_author_origin_time_and_reason() -> None:
 
 def test_automatic_commands_are_not_audited() -> None:
     log = AuditedLog()
-    log.apply(*genesis(FACTS, FOUNDER))
+    log.apply(*genesis(CLUSTER_INFO, FOUNDER))
     log.apply("invite", "t2", b"k" * 32, "mx2", 60, [])
     log.apply("begin", "x", JOINER)
     assert log.entries() == []

@@ -84,11 +84,11 @@ class WatchedCluster:
                 self.apply("csr", number, node, b"csr")
         issued = {node: [b"csr", made.minted.certificates[node], made.pin(node)] for node in nodes}
         view = self.view()
-        assert view.facts is not None
+        assert view.info is not None
         assert view.head is not None
         assert view.pending is not None
         pins = {node: made.pin(node) for node in nodes}
-        manifest = expected_manifest(view.facts, view.head, view.live().values(), view.pending, pins)
+        manifest = expected_manifest(view.info, view.head, view.live().values(), view.pending, pins)
         self.apply("minted", number, made.root, manifest.pack(), b"signature", issued)
         self.keys.append({node: public_key(made.keys[node]) for node in nodes})
         return made.root

@@ -44,7 +44,7 @@ def test_node_stops_when_an_unsupported_feature_is_enabled(tmp_path: Path) -> No
     path, port = tmp_path / "mx0", free_ports(1)[0]
     raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", port), product="mta/1.0")
     with Node.open(path, product="mta/1.0") as node:
-        node.submit("cluster", ["report", node._facts["node_id"], "mta/1.1", [FEATURE]], lambda *_: None)
+        node.submit("cluster", ["report", node._metadata["node_id"], "mta/1.1", [FEATURE]], lambda *_: None)
         failure = eventually(lambda: node.failure, what="it stops")
         assert isinstance(failure, DataVersion)
         assert FEATURE in str(failure)

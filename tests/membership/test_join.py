@@ -192,8 +192,8 @@ class RawJoiner:
         try:
             challenge = stream.receive()["nonce"]
             if said is None:
-                facts = self.cluster.members.facts()
-                about = [facts.cluster_id, self.token.id, "mx2.example.org"]
+                info = self.cluster.members.facts()
+                about = [info.cluster_id, self.token.id, "mx2.example.org"]
                 nonce = secrets.token_bytes(16)
                 assert stream.peer_certificate is not None
                 message = proof_message(JOIN_CONTEXT, about, (challenge, nonce), stream.peer_certificate, self.request)

@@ -163,10 +163,10 @@ def test_init_creates_a_complete_data_directory(tmp_path: Path) -> None:
         subject = verify_leaf(identity.certificate, keys.roots([1])[0])
         assert subject == subject_of(identity.certificate)
         assert (subject.cluster_id, subject.generation, subject.node_id) == (cluster_id, 1, node["node_id"])
-        wrapped, _, (verb, facts, founder, first) = unpack((path / GENESIS).read_bytes())
+        wrapped, _, (verb, info, founder, first) = unpack((path / GENESIS).read_bytes())
         assert wrapped == ATTRIBUTED
         assert verb == "genesis"
-        assert ClusterFacts.of(facts).realm == "dns:example.org"
+        assert ClusterFacts.of(info).realm == "dns:example.org"
         assert founder[1] == "mx1.example.org"
         assert [link.content().generation for link in keys.chain()] == [1]
         assert b"PRIVATE" not in (path / GENESIS).read_bytes()

@@ -19,7 +19,7 @@ from raftcluster.membership.trust.generations import (
     expected_manifest,
 )
 from tests.membership.cluster_states import (
-    FACTS,
+    CLUSTER_INFO,
     FOUNDER,
     GENESIS,
     complete_generation,
@@ -36,9 +36,9 @@ def test_genesis_command_creates_a_single_node_cluster_and_is_idempotent() -> No
     log = founded()
     assert log.apply(*GENESIS) == "c1"
     view = log.view
-    assert view.facts is not None
-    assert view.facts.name == "mail"
-    assert view.facts.founder == "n1"
+    assert view.info is not None
+    assert view.info.name == "mail"
+    assert view.info.founder == "n1"
     assert list(view.members) == ["n1"]
     assert view.members["n1"].role == "voter"
     assert view.members["n1"].pins == [pin(1, "n1")]
@@ -46,9 +46,9 @@ def test_genesis_command_creates_a_single_node_cluster_and_is_idempotent() -> No
     assert (view.active.number, view.active.phase) == (1, "active")
     assert view.pending is None
     assert view.revision == 2
-    assert log.refused(*genesis(["c2", *FACTS[1:]], FOUNDER)) == "has-genesis"
-    _, facts, founder, first = GENESIS
-    assert Log().refused("genesis", facts, founder, [*first[:4], b"another manifest", b"sig"]) == "other-manifest"
+    assert log.refused(*genesis(["c2", *CLUSTER_INFO[1:]], FOUNDER)) == "has-genesis"
+    _, info, founder, first = GENESIS
+    assert Log().refused("genesis", info, founder, [*first[:4], b"another manifest", b"sig"]) == "other-manifest"
 
 
 def test_invited_node_joins_and_becomes_a_voter() -> None:
@@ -669,7 +669,7 @@ def test_learner_cannot_be_promoted_until_new_certificates_are_trusted() -> None
         log.apply("csr", 3, node, f"csr-3-{node}".encode())
     log.mint()
     pins = {each: pin(3, each) for each in ("n1", "n2", "n3")}
-    known, coming, head = log.view.facts, log.pending(), log.view.head
+    known, coming, head = log.view.info, log.pending(), log.view.head
     assert coming.phase == "trust"
     assert known is not None
     assert head is not None
@@ -749,7 +749,7 @@ def test_malformed_command_is_rejected_without_changing_state(command: Any) -> N
 def test_invite_is_refused_before_the_cluster_is_initialized() -> None:
     log = Log()
     assert log.refused("invite", "t2", b"k" * 32, "mx2.example.org", 60, []) == "no-cluster"
-    assert log.view.facts is None
+    assert log.view.info is None
     assert log.view.active is None
     assert log.view.revision == 0
 

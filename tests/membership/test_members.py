@@ -73,7 +73,7 @@ def cluster_of(folder: Path, size: int) -> Cluster:
 
 def join_anew(cluster: Cluster, number: int, token: str, path: Path, node: str) -> Node:
     """A new node, with an empty directory."""
-    via = next(iter(cluster.nodes.values()))._facts["listen"]
+    via = next(iter(cluster.nodes.values()))._metadata["listen"]
     join_with_retries(
         path,
         address=(via[0], via[1]),

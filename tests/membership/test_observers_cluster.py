@@ -26,7 +26,7 @@ def add_observer(cluster: Cluster, folder: Path, name: str, **settings: Any) -> 
     first = cluster.nodes[0]
     token = first.members.invite(name, observer=True, author="anna")
     listen = ("127.0.0.1", free_ports(1)[0])
-    address = tuple(first._facts["listen"])
+    address = tuple(first._metadata["listen"])
     join_with_retries(folder / name, address=address, token=str(token), node=name, listen=listen, machines=[Counter()])
     return Node.open(folder / name, machines=[Counter()], ready_seconds=SECONDS, nameservers="none", **settings)
 

@@ -20,8 +20,8 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.mail.greylist.activity import Activity
-from raftcluster.mail.greylist.dns.facts import DnsFacts, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
+from raftcluster.mail.greylist.dns.results import DnsResults, SpfResult
 from raftcluster.storage.runs import RunBounds
 from raftcluster.storage.tables import LmdbTableStore
 from tests.native.settings import draw_changes
@@ -214,7 +214,7 @@ def run_scenario(seed, entries, store):
         for name, servers in (("one", None), ("two", Nameservers.of("127.0.0.1") if seed % 2 else None))
     ]
     if dns := backend_of(greylists[1]).dns:
-        dns.lookups.ask = lambda question, deadline, on_facts, *_: on_facts(DnsFacts(chance.choice(SPF_RESULTS)))
+        dns.lookups.ask = lambda question, deadline, on_results, *_: on_results(DnsResults(chance.choice(SPF_RESULTS)))
     for entry in range(entries):
         if entry == entries // 10:
             log.enable_features()

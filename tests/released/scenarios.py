@@ -25,7 +25,7 @@ from raftcluster.mail.quarantine.machine import BATCH_MESSAGES, HAND_OVER_MS
 from raftcluster.membership.state.tables import MAX_INVITATIONS
 from raftcluster.membership.trust.generations import TRUST_TIMEOUT_MS
 from raftcluster.notifications import machine as notifications_machine
-from tests.long.fuzz.surfaces.cluster import FACTS, FOUNDER, GENESIS
+from tests.long.fuzz.surfaces.cluster import CLUSTER_INFO, FOUNDER, GENESIS
 from tests.long.fuzz.surfaces.lists import PATTERNS
 from tests.support.cluster_log import Log, trust_command
 from tests.support.cluster_log import key as public_key
@@ -294,7 +294,7 @@ def cluster_invitations() -> Entries:
     yield [["revoke", "t2"], ["revoke", "t1"], *(invite(MAX_INVITATIONS + n) for n in (4, 5, 6))]
 
 
-def _dismantle(name: str = FACTS[1], every_node: bool = True) -> list[Any]:
+def _dismantle(name: str = CLUSTER_INFO[1], every_node: bool = True) -> list[Any]:
     return ["attributed", ORIGIN, ["dismantle", "event-1", name, every_node, "a test"]]
 
 
@@ -303,7 +303,7 @@ def cluster_dismantling() -> Entries:
     yield from ([unpack(each)] for each in _two_voters().commands)
     yield [_dismantle("another"), _dismantle(every_node=False)]
     yield [_dismantle(), _dismantle()]
-    yield [["destroy", "event-2", FACTS[1], True, "", False], ["prefer", []]]
+    yield [["destroy", "event-2", CLUSTER_INFO[1], True, "", False], ["prefer", []]]
     yield [["keep-queues", each] for each in ("stranger", FOUNDER[0], FOUNDER[0])]
     yield OperationOf("config", [["set", "late", 1, *ORIGIN, None]])
 
@@ -311,7 +311,7 @@ def cluster_dismantling() -> Entries:
 def cluster_dismantling_too_late() -> Entries:
     """Yield `dismantle` after `destroy`, whose decision stands."""
     yield [GENESIS]
-    yield [["destroy", "event-2", FACTS[1], True, "", False], _dismantle()]
+    yield [["destroy", "event-2", CLUSTER_INFO[1], True, "", False], _dismantle()]
 
 
 def cluster_removal_of_a_stopped_partner() -> Entries:

@@ -247,13 +247,13 @@ def test_worker_server_recovers_from_thread_exhaustion(
     monkeypatch.setattr("raftcluster.server.call_server.SWEEP_SECONDS", 0.01)
     server = WorkerServer(node, tmp_path / "workers.sock")
     swept: SimpleQueue[object] = SimpleQueue()
-    submit = server._facts_thread.submit
+    submit = server._info_thread.submit
 
     def submitted(*arguments: Any) -> Any:
         swept.put(None)
         return submit(*arguments)
 
-    monkeypatch.setattr(server._facts_thread, "submit", submitted)
+    monkeypatch.setattr(server._info_thread, "submit", submitted)
     try:
         with no_more_threads(left=1):
             server.start()

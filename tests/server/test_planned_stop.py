@@ -138,7 +138,7 @@ def test_observer_raises_an_alarm_when_only_one_voter_remains(tmp_path: Path, mo
         staying = cluster.nodes[0]
         away = cluster.nodes[1].name
         observer = cluster.nodes[2]
-        name = staying._facts["cluster"]
+        name = staying._metadata["cluster"]
         stop(cluster, 1)
         monkeypatch.setattr(decisions, "ISOLATED_ALARM_DELAY", 0.001)
         eventually(lambda: {"one-copy", "member-down"} <= observer.status()["alarms"].keys())
@@ -152,7 +152,7 @@ def test_observer_raises_an_alarm_when_only_one_voter_remains(tmp_path: Path, mo
 @pytest.mark.parametrize("survivor", [0, 1], ids=["the only voter", "the host without a vote"])
 def test_two_node_cluster_can_be_recovered_after_losing_either_disk(two: Cluster, survivor: int) -> None:
     paths = [two.nodes[number]._directory.path for number in (0, 1)]
-    cluster = two.nodes[0]._facts["cluster"]
+    cluster = two.nodes[0]._metadata["cluster"]
     only_voter = two.nodes[0].name
     two.nodes[0].config.set("early", 1)
     stop(two, 1)

@@ -36,7 +36,7 @@ from tests.simulation.reconciler import BACKDATED_MS, Reconciler
 from tests.simulation.scheduler import Scheduler
 from tests.support.cluster_log import genesis
 
-FACTS: Final = ["c1", "mail", False, "mta/1", SCHEMA, "standalone"]
+CLUSTER_INFO: Final = ["c1", "mail", False, "mta/1", SCHEMA, "standalone"]
 REFUSALS: Final = (
     "destroyed",
     "no-member",
@@ -88,7 +88,7 @@ class Membership:
         """These hosts are invited as observers."""
         self._former_clocks: list[tuple[str, float, float]] = []
         """(host, offset of its wall clock, until when)"""
-        self.genesis = genesis([*FACTS, founder], self._host(founder))
+        self.genesis = genesis([*CLUSTER_INFO, founder], self._host(founder))
         self.healed = False
         self.destroying = False
         self._asked = 0

@@ -187,7 +187,7 @@ class Reconciler:
 
     def _configure(self, view: ClusterView) -> None:
         """Accept connections from exactly the peers that the record lists."""
-        if view.facts is None or view.revision < self.revision or self.name not in view.live():
+        if view.info is None or view.revision < self.revision or self.name not in view.live():
             return
         self.revision = view.revision
         self.pins = {name: frozenset(member.pins) for name, member in peers(view, self.name).items()}

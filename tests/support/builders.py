@@ -139,8 +139,8 @@ def make_notifications(host: Host) -> Notifications:
     return Notifications(host, Subscriptions())
 
 
-def make_maillog(folder: Path, local: LocalConfig, facts: Mapping[str, Any]) -> MailLog:
-    return MailLog(MailLogBackend(folder, backend_of(local), facts, is_date_certain=lambda: True))
+def make_maillog(folder: Path, local: LocalConfig, metadata: Mapping[str, Any]) -> MailLog:
+    return MailLog(MailLogBackend(folder, backend_of(local), metadata, is_date_certain=lambda: True))
 
 
 def make_quarantine(host: Host, alone: AloneReleases | None = None) -> Quarantine:

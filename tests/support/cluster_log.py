@@ -28,11 +28,11 @@ def pin(number: int, node: str) -> bytes:
     return sha256(key(number, node)).digest()
 
 
-def genesis(facts: list[Any], founder: list[Any]) -> list[Any]:
+def genesis(info: list[Any], founder: list[Any]) -> list[Any]:
     """The first command of a cluster."""
     node = founder[0]
-    manifest = Manifest(MANIFEST, facts[0], 1, 1, "genesis", b"", {node: pin(1, node)}).pack()
-    return ["genesis", facts, founder, [1, b"root-1", f"cert-1-{node}".encode(), pin(1, node), manifest, b"sig-1"]]
+    manifest = Manifest(MANIFEST, info[0], 1, 1, "genesis", b"", {node: pin(1, node)}).pack()
+    return ["genesis", info, founder, [1, b"root-1", f"cert-1-{node}".encode(), pin(1, node), manifest, b"sig-1"]]
 
 
 def mint_command(view: ClusterView, *nodes: str, number: int | None = None) -> list[Any]:
@@ -42,7 +42,7 @@ def mint_command(view: ClusterView, *nodes: str, number: int | None = None) -> l
     """
     coming = view.pending
     assert coming is not None
-    assert view.facts is not None
+    assert view.info is not None
     assert view.head is not None
     whom = nodes or coming.holders()
     issued = {
@@ -50,7 +50,7 @@ def mint_command(view: ClusterView, *nodes: str, number: int | None = None) -> l
         for node in whom
     }
     pins = {node: pin(coming.number, node) for node in whom}
-    manifest = expected_manifest(view.facts, view.head, view.live().values(), coming, pins).pack()
+    manifest = expected_manifest(view.info, view.head, view.live().values(), coming, pins).pack()
     return ["minted", number or coming.number, f"root-{coming.number}".encode(), manifest, b"sig", issued]
 
 

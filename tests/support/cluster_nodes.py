@@ -194,7 +194,7 @@ class MembershipCluster:
         self.members, self.tokens = make_members(founder.host), Tokens(founder.host)
         self.certs = Certs(founder.host, path, founder.admission, hello=lambda: {"schema": SCHEMA})
         try:
-            eventually(lambda: self.view().facts is not None, what=f"the genesis: {founder.reconciler.alarms()}")
+            eventually(lambda: self.view().info is not None, what=f"the genesis: {founder.reconciler.alarms()}")
         except BaseException:
             self.close()
             raise

@@ -21,7 +21,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.lifecycle.backup.file import BackupHeader, pieces
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
-from raftcluster.membership.api import facts_of
+from raftcluster.membership.api import cluster_info
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.storage import disk
 from raftcluster.storage.ports import Snapshot, TableStore
@@ -61,9 +61,9 @@ def content(
             raise
         remedy = "; ".join(filter(None, [error.remedy, _LOCAL_REMEDY]))
         raise Unavailable(error.message, subject=error.subject, remedy=remedy) from error
-    facts = facts_of(view)
+    info = cluster_info(view)
     if view.destruction is not None:
-        raise Rejected("the cluster is being destroyed", subject=facts.name)
+        raise Rejected("the cluster is being destroyed", subject=info.name)
     index = runtime.call(lambda replica: replica.engine.applied)
     while (snapshot := _snapshot(runtime, store, directory, index)) is None:
         if time.monotonic() >= end:
@@ -75,11 +75,11 @@ def content(
         threading.Event().wait(PAUSE_SECONDS)
     post("backup-taken", index=snapshot.index)
     header = BackupHeader(
-        facts.cluster_id,
-        facts.name,
-        facts.product,
-        facts.realm,
-        facts.lab,
+        info.cluster_id,
+        info.name,
+        info.product,
+        info.realm,
+        info.lab,
         str(node["name"]),
         dict(schema),
         snapshot.index,

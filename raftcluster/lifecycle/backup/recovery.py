@@ -236,7 +236,7 @@ def preview(
         everything = MachineSet(machines, chosen)
         with _open(directory, node, everything, features) as state:
             view = state.view()
-            facts = _facts(directory, view)
+            info = _cluster_info(directory, view)
             names = {member.node_id: member.name for member in view.members.values()}
             answering, recovered = _ask_members(directory, state, node)
             members = []
@@ -246,8 +246,8 @@ def preview(
                 members.append(Survivor(each.name, each.node_id, each.host, each.port, each.role, here, answers))
             index, term = state.last
             return Preview(
-                facts.name,
-                facts.cluster_id,
+                info.name,
+                info.cluster_id,
                 node["name"],
                 me,
                 state.term,
@@ -364,19 +364,19 @@ def _open(
     return StoppedNode(directory, machines, [node["founder"]], features, examination)
 
 
-def _facts(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
-    if view.facts is None:
+def _cluster_info(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
+    if view.info is None:
         raise rejected(
             "nothing-to-recover",
             "the data directory holds no cluster state: nothing was ever applied there",
             subject=str(directory.path),
             remedy=f"recover another survivor than the node in {directory.path}; see docs/cluster/repair.md",
         )
-    return view.facts
+    return view.info
 
 
-def _own_facts(node: dict[str, Any]) -> ClusterFacts:
-    """Return the facts of the node's cluster as its admission has left them in node.json."""
+def _own_cluster_info(node: dict[str, Any]) -> ClusterFacts:
+    """Return the identity of the node's cluster as its admission has left it in node.json."""
     realm = node.get("realm", "standalone")
     return ClusterFacts(
         node["cluster_id"], node["cluster"], node["lab"], node["product"], SCHEMA, realm, node["founder"]
@@ -394,10 +394,10 @@ def _decide(
 ) -> dict[str, Any]:
     """Return the stored decision to recover. If there is none, check the preconditions and store a new one."""
     view = state.view()
-    facts = _facts(directory, view)
+    info = _cluster_info(directory, view)
     me = node["node_id"]
     name = node["name"]
-    if confirm != facts.name:
+    if confirm != info.name:
         raise rejected(
             "not-confirmed", f"to recover this cluster, confirm with its name, not {confirm!r}", subject=confirm
         )
@@ -407,11 +407,11 @@ def _decide(
     # A destruction without enough signatures has deleted nothing, and may never finish.
     if view.destruction is not None and is_endorsed(view.chain_voters(), view.destruction.signatures):
         remedy = "start the node to let it finish"
-        raise rejected("destroyed", f"cluster {facts.name} is being destroyed", subject=facts.name, remedy=remedy)
+        raise rejected("destroyed", f"cluster {info.name} is being destroyed", subject=info.name, remedy=remedy)
     if me not in view.live():
         raise rejected(
             "removed",
-            f"{name} was removed from cluster {facts.name}, and has no later state of it",
+            f"{name} was removed from cluster {info.name}, and has no later state of it",
             subject=name,
             remedy="recover a host that is still a member; see docs/cluster/repair.md",
         )
@@ -421,9 +421,9 @@ def _decide(
         raise rejected(
             "quorum-not-lost", f"{name} is the only voter: it needs no other member", subject=name, remedy="start it"
         )
-    keystore = Keystore(directory, facts.cluster_id, me)
+    keystore = Keystore(directory, info.cluster_id, me)
     if not force and _has_certificate(keystore):
-        _check_quorum_lost(directory, facts, state, node, answering)
+        _check_quorum_lost(directory, info, state, node, answering)
         if later := _later_changes(answering):
             check_nothing_lost(later, f"stop {later[0].member} and run raftcluster recover there instead")
     decision = _new_decision(directory, node, state, why)
@@ -437,18 +437,18 @@ def _new_decision(directory: DataDirectory, node: dict[str, Any], state: Stopped
     view = state.view()
     keystore = Keystore(directory, node["cluster_id"], node["node_id"])
     unseen: list[str] = []
-    if view.facts is not None and view.facts.cluster_id == node["cluster_id"]:
-        facts = view.facts
+    if view.info is not None and view.info.cluster_id == node["cluster_id"]:
+        info = view.info
         others = [each for each in view.live().values() if each.node_id != node["node_id"]]
     else:  # A joiner leaves before its first state has arrived. Its tables are empty, or those of its backup.
-        facts = _own_facts(node)
+        info = _own_cluster_info(node)
         others = []
         if Part.TRUST not in state.examination.faults:
             # The node is to ignore a roster that lists these members.
             unseen = [peer.name for peer in keystore.trust().peers.values()]
     return {
         "cluster_id": str(uuid.uuid4()),
-        "former": facts.values(),
+        "former": info.values(),
         "generation": max([*keystore.on_disk(), state.last_generation]) + 1,
         "revision": max(view.revision, keystore.revision()) + 1,
         "removed": sorted([*unseen, *(each.name for each in others)]),
@@ -564,7 +564,7 @@ def _is_cluster_alive(view: ClusterView, state: StoppedNode, me: str, answering:
 
 
 def _check_quorum_lost(
-    directory: DataDirectory, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any], answering: _Answers
+    directory: DataDirectory, info: ClusterFacts, state: StoppedNode, node: dict[str, Any], answering: _Answers
 ) -> None:
     """Raise `Rejected` if some voters answer and the former cluster is still viable.
 
@@ -579,11 +579,8 @@ def _check_quorum_lost(
         names = ", ".join(sorted(view.members[each].name for each in alive))
         raise rejected(
             "quorum-alive",
-            (
-                f"of the {len(voters)} voters of cluster {facts.name}, {names} answer: "
-                "with this node they are a majority"
-            ),
-            subject=facts.name,
+            (f"of the {len(voters)} voters of cluster {info.name}, {names} answer: with this node they are a majority"),
+            subject=info.name,
             remedy=f"{instead}; recover --force creates a second cluster anyway",
         )
 
@@ -610,7 +607,7 @@ def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, A
     """
     recovered: list[Member] = []
     view = state.view()
-    cluster_id = _facts(directory, view).cluster_id
+    cluster_id = _cluster_info(directory, view).cluster_id
     keystore = Keystore(directory, cluster_id, node["node_id"])
     origin, _ = node["listen"]
     last_index, _ = state.last
@@ -645,22 +642,22 @@ def _execute(
     generation = decision["generation"]
     revision = decision["revision"]
     former = ClusterFacts.of(decision["former"])
-    facts = replace(former, cluster_id=decision["cluster_id"], founder=me)
+    info = replace(former, cluster_id=decision["cluster_id"], founder=me)
     view = state.view()
-    keystore = Keystore(directory, facts.cluster_id, me)
+    keystore = Keystore(directory, info.cluster_id, me)
     left = decision[LEFT]
     failpoints.reach("recover.decided")
-    if view.facts is None or view.facts.cluster_id != facts.cluster_id:
+    if view.info is None or view.info.cluster_id != info.cluster_id:
         if member := view.members.get(me):
             name, address, product = member.name, (member.host, member.port), member.product
         else:  # The node had not caught up with its own admission.
             name, address, product = node["name"], tuple(node["advertise"]), node["product"]
-        genesis = first_generation(keystore, generation, facts, name, address, product)
+        genesis = first_generation(keystore, generation, info, name, address, product)
         if left:
             kinds = [kind for each in extensions for kind in each.recorded_files]
             state.keep_share([kind for kind in kinds if isinstance(kind, Divisible)], me)
         else:
-            _sign(directory, keystore, former, facts, generation, decision["decided_at"])
+            _sign(directory, keystore, former, info, generation, decision["decided_at"])
         failpoints.reach("recover.tables.before")
         state.found_cluster(genesis, _audit_command(decision, node["name"], state.last[0]), me, revision)
     failpoints.reach("recover.tables.after")
@@ -668,7 +665,7 @@ def _execute(
     assert state.anchor is not None, "the tables hold the new cluster"
     index = state.anchor.index
     removed = list(decision["removed"])
-    about = {**node, "cluster_id": facts.cluster_id, "cluster": facts.name, "founder": me}
+    about = {**node, "cluster_id": info.cluster_id, "cluster": info.name, "founder": me}
     if left:
         about[LEFT] = {"event_id": left, "members": removed}
         for field_name in ("recovered_from", "restored_from", JOINED_WITH, TWO_HOSTS):
@@ -704,8 +701,8 @@ def _execute(
     directory.remove(RECOVER)
     observers = list(decision["observers"])
     return Recovered(
-        facts.name,
-        facts.cluster_id,
+        info.name,
+        info.cluster_id,
         former.cluster_id,
         node["name"],
         me,
@@ -726,7 +723,7 @@ def _sign(
     directory: DataDirectory,
     keystore: Keystore,
     former: ClusterFacts,
-    facts: ClusterFacts,
+    info: ClusterFacts,
     generation: int,
     decided_at: int,
 ) -> None:
@@ -734,7 +731,7 @@ def _sign(
 
     If this node has lost its former key, nothing is written, because those members could not verify the statement.
     """
-    old = Keystore(directory, former.cluster_id, facts.founder)
+    old = Keystore(directory, former.cluster_id, info.founder)
     try:
         identity = old.identity(old.trust().presented)
         key_matches(identity.key, identity.certificate)  # Raises if either one is damaged.
@@ -742,6 +739,6 @@ def _sign(
         return
     root = keystore.roots([generation])[0]
     statement = RecoveryStatement(
-        former.cluster_id, facts.cluster_id, facts.name, facts.founder, certificate_hash(root), decided_at
+        former.cluster_id, info.cluster_id, info.name, info.founder, certificate_hash(root), decided_at
     )
     directory.write(STATEMENT, statement.signed(identity.key, identity.certificate))

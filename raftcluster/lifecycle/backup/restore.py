@@ -177,7 +177,7 @@ def restore(
         install(directory, file, summary.sha256, kinds, occasionally(progress))
         with StoppedNode(directory, everything, ()) as state:
             former = state.view()
-            if former.facts is None:
+            if former.info is None:
                 raise BackupDamaged(
                     "the backup holds no cluster", subject=summary.path, remedy=f"use another backup than {file}"
                 )
@@ -187,13 +187,13 @@ def restore(
                         f"warning: by this host's clock, {expired} of the {kind} have expired; "
                         "the node deletes them as soon as cluster time follows that clock"
                     )
-            name = cluster or former.facts.name
-            facts = replace(former.facts, cluster_id=cluster_id, name=name, product=product, founder=node_id)
+            name = cluster or former.info.name
+            info = replace(former.info, cluster_id=cluster_id, name=name, product=product, founder=node_id)
             generation = state.last_generation + 1
             revision = former.revision + 1
             keystore = Keystore(directory, cluster_id, node_id)
-            genesis = first_generation(keystore, generation, facts, node, advertise, product)
-            origin = attributed(["restored", former.facts.cluster_id, summary.index], author, node, reason)
+            genesis = first_generation(keystore, generation, info, node, advertise, product)
+            origin = attributed(["restored", former.info.cluster_id, summary.index], author, node, reason)
             if today is not None:
                 state.set_time(wall, chosen)
             elif state.doubts_clock(wall) or summary.cluster_time_ms > wall + LARGE_JUMP_MS:
@@ -204,7 +204,7 @@ def restore(
         keystore.keep(StoredTrust(revision, generation, (generation,), {}))
         about = {
             **own_fields(node, listen, product, before, mail=mail),
-            **cluster_fields(facts, node_id, advertise),
+            **cluster_fields(info, node_id, advertise),
             "restored_from": {"cluster_id": summary.cluster_id, "index": summary.index, "sha256": summary.sha256},
         }
         if features is None and (unnamed := [each for each in summary.features if not each.startswith(LIBRARY_PREFIX)]):

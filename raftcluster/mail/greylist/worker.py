@@ -290,7 +290,7 @@ class WorkerChecker(Checker):
         return verdicts
 
     def _decide_alone(self, connection: NodeConnection, mails: list[Mail], error: RaftclusterError) -> list[Verdict]:
-        knows_settings = "without" in connection.last_facts
+        knows_settings = "without" in connection.last_info
         has_met_node = knows_settings or connection.about is not None
         cause = "the node did not decide" if has_met_node else "this worker has never reached its node"
         kind = type(error).__name__ if knows_settings else ""
@@ -302,7 +302,7 @@ class WorkerChecker(Checker):
         """Return the verdicts for mails that nobody has decided. `cause` is logged once a minute for each `kind`."""
         if all(mail.authenticated for mail in mails):
             return [_AUTHENTICATED] * len(mails)
-        about = connection.last_facts
+        about = connection.last_info
         action, delay, text = about.get("without", (PASS, _DEFAULTS.delay, _DEFAULTS.text))
         action = self._on_unavailable or cast("Action", action)
         effect = "passes without greylisting" if action == PASS else "is deferred"
@@ -326,7 +326,7 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
 
 def _lacks_greylist(connection: NodeConnection) -> bool:
     about = connection.about
-    return about is not None and "without" not in about and "without" not in connection.last_facts
+    return about is not None and "without" not in about and "without" not in connection.last_info
 
 
 def _valid_parts(mails: list[Mail], form: Form, on_answers: OnAnswers) -> list[tuple[list[Mail], _Columns, OnAnswers]]:

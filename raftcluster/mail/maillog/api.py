@@ -41,9 +41,9 @@ class MailLogBackend:
     """Runs the writer and the exporter of this node's mail log, as its settings demand. Thread-safe."""
 
     def __init__(
-        self, folder: Path, local: LocalValues, facts: Mapping[str, Any], is_date_certain: Callable[[], bool]
+        self, folder: Path, local: LocalValues, metadata: Mapping[str, Any], is_date_certain: Callable[[], bool]
     ) -> None:
-        """Open the log in `folder`. `local` holds the settings, and `facts` is the content of node.json.
+        """Open the log in `folder`. `local` holds the settings, and `metadata` is the content of node.json.
 
         While `is_date_certain` returns False, no file is deleted for its age. The size limit still applies.
         """
@@ -51,7 +51,9 @@ class MailLogBackend:
         self.folder = folder
         self._local = local
         self._supervision = Supervision.current()
-        name, node_id, cluster, cluster_id = (str(facts[key]) for key in ("name", "node_id", "cluster", "cluster_id"))
+        name, node_id, cluster, cluster_id = (
+            str(metadata[key]) for key in ("name", "node_id", "cluster", "cluster_id")
+        )
         self._device = Device(name, node_id, cluster, cluster_id, VERSION)
         # Guards changes of the settings, and `close`.
         self._lock = threading.Lock()

@@ -29,7 +29,7 @@ from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.old_releases import OLDEST, is_too_old_product
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
-from raftcluster.membership.api import Members, emptied_remedy, facts_of, read_with, remove_for_rejoin
+from raftcluster.membership.api import Members, cluster_info, emptied_remedy, read_with, remove_for_rejoin
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.interface import DEFAULT_TOKEN_LIFETIME
@@ -175,7 +175,7 @@ class Admission:
         while time.monotonic() < end:
             seen = self._changes
             view, (admitting, chain) = read_with(self._host, lambda tables: (tables.generation(number), tables.links()))
-            if view.facts is None or node_id not in view.live():
+            if view.info is None or node_id not in view.live():
                 if admitting is not None and admitting.phase == "aborted":
                     text = f"generation {number} was aborted: {admitting.reason}"
                     raise try_again("aborted", text, remedy="try again with the same token or request")
@@ -189,9 +189,7 @@ class Admission:
                     log.debug("bundle of generation %d for %s", generation.number, node_id)
                     live = list(view.live().values())
                     is_safe = SAFE_DEFAULTS in view.enabled
-                    return Bundle(
-                        view.facts, generation.number, certificate, roots, live, view.revision, chain, is_safe
-                    )
+                    return Bundle(view.info, generation.number, certificate, roots, live, view.revision, chain, is_safe)
             if admitting is not None and admitting.phase == "aborted":
                 raise Unavailable(f"generation {number} was aborted: {admitting.reason}", remedy="try again")
             text = generation_progress(view, view.pending.number if view.pending else number)
@@ -350,13 +348,13 @@ class Admission:
         if self._invitation(asked["token"]) is not None:
             return
         view = self._host.query("cluster", ClusterView.read)
-        facts = facts_of(view)
-        message = _join_message(facts.cluster_id, asked, nonce, stream)
+        info = cluster_info(view)
+        message = _join_message(info.cluster_id, asked, nonce, stream)
         proven = _proven(proofs, pack([protocol.REJOIN_CONTEXT, node_id, token_key, message]))
         member = _proven_member(view, node_id, proven)
         verify_token_signature(token_key, message, asked["proof"])
         self._check_compatible(view, asked, skew_s)
-        if differing := differences(facts, asked["product"], asked["schema"], asked["realm"]):
+        if differing := differences(info, asked["product"], asked["schema"], asked["realm"]):
             raise rejected("incompatible", f"{member.name} cannot join: {'; '.join(differing)}", subject=member.name)
         if asked["name"] != member.name:
             raise rejected("token-name", f"that key belongs to {member.name}", subject=member.name)
@@ -439,9 +437,9 @@ class Admission:
         """
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
-        if view.facts is None or token is None:
+        if view.info is None or token is None:
             raise rejected("token-unknown", "this cluster has no such token", remedy="ask for a new invitation")
-        message = _join_message(view.facts.cluster_id, asked, nonce, stream)
+        message = _join_message(view.info.cluster_id, asked, nonce, stream)
         try:
             verify_token_signature(token.public_key, message, asked["proof"])
         except Rejected as error:
@@ -532,7 +530,7 @@ class Admission:
         request = asked["request"]
         view = self._host.query("cluster", ClusterView.read)
         assert stream.certificate is not None, "the transport sets it on served streams"
-        about: list[Value] = [facts_of(view).cluster_id, node_id]
+        about: list[Value] = [cluster_info(view).cluster_id, node_id]
         message = protocol.proof_message(
             protocol.READMISSION_CONTEXT, about, (nonce, asked["nonce"]), stream.certificate, request
         )

@@ -84,7 +84,7 @@ def answer(stream: TlsStream, challenge: bytes, request: Value, host: Host, read
         raise rejected("malformed", "not a valid join request")
     view = host.query("cluster", ClusterView.read)
     token = host.query("cluster", lambda tables, now: ClusterTables(tables).invitation(token_id))
-    if view.facts is None or token is None:
+    if view.info is None or token is None:
         raise rejected("token-unknown", "this cluster has no such token", remedy="ask for a new invitation")
     assert stream.certificate is not None, "the transport sets it on served streams"
     try:
@@ -93,7 +93,7 @@ def answer(stream: TlsStream, challenge: bytes, request: Value, host: Host, read
         raise rejected("token-proof", "the proof does not match the token", remedy=error.remedy) from error
     check_token_usable(token, view.time)
     own = set(_digests(read()))
-    stream.send({"answer": [view.facts.name, sorted(each.name for each in view.live().values())]})
+    stream.send({"answer": [view.info.name, sorted(each.name for each in view.live().values())]})
     while page := stream.receive():
         if not isinstance(page, list) or not all(isinstance(digest, bytes) for digest in page):
             raise rejected("malformed", "not a list of digests")

@@ -61,26 +61,26 @@ def init(
     check_address(*advertise)
     cluster_id = str(uuid.uuid4())
     node_id = str(uuid.uuid4())
-    facts = ClusterFacts(
+    info = ClusterFacts(
         cluster_id, cluster or name, lab=False, product=product, schema=SCHEMA, realm=realm, founder=node_id
     )
     with _directory(path) as directory:
         keystore = Keystore(directory, cluster_id, node_id)
-        genesis = first_generation(keystore, FIRST_GENERATION, facts, name, advertise, product, sign)
+        genesis = first_generation(keystore, FIRST_GENERATION, info, name, advertise, product, sign)
         directory.write(GENESIS, pack(attributed(genesis, author, name, reason)))
         keystore.keep(StoredTrust(revision=0, presented=FIRST_GENERATION, trusted=(FIRST_GENERATION,), peers={}))
         own = own_fields(name, listen, product, firewall, mail=mail)
         if two_hosts:
             own[TWO_HOSTS] = True
         supersede_archive(directory.path)
-        directory.write_node(own | cluster_fields(facts, node_id, advertise))
+        directory.write_node(own | cluster_fields(info, node_id, advertise))
     return cluster_id
 
 
 def first_generation(
     keystore: Keystore,
     generation: int,
-    facts: ClusterFacts,
+    info: ClusterFacts,
     name: str,
     advertise: Address,
     product: str,
@@ -90,18 +90,18 @@ def first_generation(
 
     Raises `Refusal` if the child process that mints certificates cannot run.
     """
-    node_id = facts.founder
+    node_id = info.founder
     request = keystore.request(generation)
     voters = {node_id: request_fingerprint(request)}
-    manifest = Manifest(MANIFEST, facts.cluster_id, generation, 1, "genesis", b"", voters).pack()
+    manifest = Manifest(MANIFEST, info.cluster_id, generation, 1, "genesis", b"", voters).pack()
     sign = sign or partial(mint, gently=False)
-    minted = sign(facts.cluster_id, generation, {node_id: request}, manifest)
+    minted = sign(info.cluster_id, generation, {node_id: request}, manifest)
     certificate = minted.certificates[node_id]
     keystore.store(generation, minted.root_pem, certificate)
     keystore.keep_chain([ManifestLink(manifest, minted.root_pem, minted.manifest_signature, {})])
     founder = [node_id, name, *advertise, product]
     proven = [fingerprint(certificate), manifest, minted.manifest_signature]
-    return ["genesis", facts.values(), founder, [generation, minted.root_pem, certificate, *proven]]
+    return ["genesis", info.values(), founder, [generation, minted.root_pem, certificate, *proven]]
 
 
 def name_product(directory: DataDirectory, node: dict[str, Any], product: str) -> dict[str, Any]:
@@ -112,9 +112,9 @@ def name_product(directory: DataDirectory, node: dict[str, Any], product: str) -
     """
     if product_name(node["product"]) != product_name(PRODUCT) or not exists(directory.path / GENESIS):
         return node
-    _, note, (verb, facts, founder, first) = unpack((directory.path / GENESIS).read_bytes())
-    facts = replace(ClusterFacts.of(facts), product=product).values()
-    directory.write(GENESIS, pack([ATTRIBUTED, note, [verb, facts, [*founder[:-1], product], first]]))
+    _, note, (verb, info, founder, first) = unpack((directory.path / GENESIS).read_bytes())
+    info = replace(ClusterFacts.of(info), product=product).values()
+    directory.write(GENESIS, pack([ATTRIBUTED, note, [verb, info, [*founder[:-1], product], first]]))
     named = {**node, "product": product}
     directory.write_node(named)
     return named

@@ -465,7 +465,7 @@ def store_member(
     node.json is written after the certificates, so a directory that has it is complete. See `Bundle.store` for
     `known_part`.
     """
-    facts = bundle.facts
+    info = bundle.info
     if root := bundle.roots.get(bundle.generation):
         verify_leaf(bundle.certificate, root)  # A new member must not start with an expired certificate.
     own_row = next((member for member in bundle.members if member.node_id == node_id), None)
@@ -474,11 +474,11 @@ def store_member(
     bundle.store(keystore, node_id, known_part)
     if hash_seed.is_record(bundle.hash_seed):
         directory.write(hash_seed.FILE, bundle.hash_seed)
-    directory.write_node(node | cluster_fields(facts, node_id, (own_row.host, own_row.port)))
+    directory.write_node(node | cluster_fields(info, node_id, (own_row.host, own_row.port)))
     keystore.forget([UNNUMBERED])
     (directory.path / "join.json").unlink(missing_ok=True)
     names = sorted(member.name for member in bundle.members)
-    return Joined(node_id, facts.cluster_id, facts.name, bundle.generation, names)
+    return Joined(node_id, info.cluster_id, info.name, bundle.generation, names)
 
 
 # ---- joining through files
@@ -643,7 +643,7 @@ def store_bundle(path: str | os.PathLike[str], bundle: Bundle, folder: str | os.
                 subject=str(file),
                 remedy=f"use the bundle for this host in place of {file}",
             )
-        keystore = Keystore(directory, bundle.facts.cluster_id, node_id)
+        keystore = Keystore(directory, bundle.info.cluster_id, node_id)
         joined = store_member(bundle, directory, keystore, node_id, node, _trust_whole_chain)
         (directory.path / "request.json").unlink()
     return joined

@@ -81,7 +81,7 @@ READMISSION: Final = {"returning": str, "nonce": bytes, "time": int, "request": 
 `proofs` has [public key (DER), signature] for each key that the node holds, newest last.
 """
 
-_FACTS: Final = (str, str, bool, str, int, str, str)
+_INFO: Final = (str, str, bool, str, int, str, str)
 _MEMBER: Final = (str, str, str, int, str, list, int, str, int, int)
 
 
@@ -92,7 +92,7 @@ class Bundle:
     It contains the host's certificate, the roots, the members, and the manifest chain that proves them.
     """
 
-    facts: ClusterFacts
+    info: ClusterFacts
     generation: int
     """The generation that `certificate` belongs to."""
     certificate: bytes
@@ -110,7 +110,7 @@ class Bundle:
     def message(self) -> dict[str, Value]:
         """Return the bundle in its wire format."""
         return {
-            "facts": self.facts.values(),
+            "facts": self.info.values(),
             "generation": self.generation,
             "certificate": self.certificate,
             "roots": dict(self.roots),
@@ -128,7 +128,7 @@ class Bundle:
         """
         roots = field(message, "roots", dict)
         bundle = cls(
-            facts=ClusterFacts.of(expect(field(message, "facts", list), _FACTS)),
+            info=ClusterFacts.of(expect(field(message, "facts", list), _INFO)),
             generation=field(message, "generation", int),
             certificate=field(message, "certificate", bytes),
             roots={_checked(number, "n", int): _checked(root, "r", bytes) for number, root in roots.items()},
@@ -143,7 +143,7 @@ class Bundle:
     def _check_roots(self) -> None:
         """Raise `FrameError` unless the roots belong to this cluster and agree with the chain."""
         for number, root in self.roots.items():
-            if verify_root(root, check_dates=False) != (self.facts.cluster_id, number):
+            if verify_root(root, check_dates=False) != (self.info.cluster_id, number):
                 raise FrameError(
                     f"the bundle's root of generation {number} is for another cluster or generation", subject="bundle"
                 )
@@ -162,7 +162,7 @@ class Bundle:
         `Rejected`. One reason for `Rejected` is a certificate whose key is not on this node's disk.
         """
         links = known_part(self.chain)
-        manifest_chain.verify(links, cluster_id=self.facts.cluster_id)
+        manifest_chain.verify(links, cluster_id=self.info.cluster_id)
         root = self.roots.get(self.generation)
         if root is None:
             raise FrameError("the bundle has no root for its certificate's generation", subject="bundle")

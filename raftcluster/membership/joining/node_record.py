@@ -63,7 +63,7 @@ def has_mail(fields: Mapping[str, Any]) -> bool:
     return fields.get("mail") is not False
 
 
-def cluster_fields(facts: ClusterFacts, node_id: str, advertise: Address) -> dict[str, Any]:
+def cluster_fields(info: ClusterFacts, node_id: str, advertise: Address) -> dict[str, Any]:
     """Return the fields of node.json that are also in the cluster's tables."""
-    cluster = {"cluster_id": facts.cluster_id, "cluster": facts.name, "founder": facts.founder}
-    return {**cluster, "realm": facts.realm, "lab": facts.lab, "node_id": node_id, "advertise": list(advertise)}
+    cluster = {"cluster_id": info.cluster_id, "cluster": info.name, "founder": info.founder}
+    return {**cluster, "realm": info.realm, "lab": info.lab, "node_id": node_id, "advertise": list(advertise)}

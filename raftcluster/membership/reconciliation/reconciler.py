@@ -384,7 +384,7 @@ class Reconciler(Background):
         observers = view.observers()
         self._links.set_unhurried(observers if self._host.id in observers else ())
         # Tables older than this node's stored trust must not overwrite the peers that it learned from newer ones.
-        if view.facts is None or view.revision < self._trust.revision or self._host.id not in view.live():
+        if view.info is None or view.revision < self._trust.revision or self._host.id not in view.live():
             return
         # Forget outdated reports, or they would apply again if a member returned to its former address.
         for node_id, (recorded_then, _) in self._moved.copy().items():
@@ -509,8 +509,8 @@ class Reconciler(Background):
 
         Raises only if the node is closed. It must not report then, so that it resumes after its restart.
         """
-        assert view.destruction is not None and view.facts is not None
-        decision: Value = ["dismantle", view.destruction.event_id, view.facts.name, True, view.destruction.reason]
+        assert view.destruction is not None and view.info is not None
+        decision: Value = ["dismantle", view.destruction.event_id, view.info.name, True, view.destruction.reason]
         shown_at = time.monotonic()
 
         def on_progress() -> None:
@@ -539,7 +539,7 @@ class Reconciler(Background):
 
     def _mint(self, number: int, requests: dict[str, bytes], view: ClusterView) -> None:
         """Mint the root and the certificates of a generation, and propose them."""
-        assert view.facts is not None
+        assert view.info is not None
         manifest = endorsement.manifest(view, requests)
         failpoints.reach("mint.before")
         # A busy host can starve a low-priority child process for many seconds, too long for a membership change.
@@ -547,7 +547,7 @@ class Reconciler(Background):
         changes_members = pending is not None and (pending.joiners or pending.excluded)
         is_urgent = view.removing or changes_members or is_renewal_urgent(view)
         sign = self._sign or partial(mint, gently=not is_urgent)
-        minted = sign(view.facts.cluster_id, number, requests, manifest)
+        minted = sign(view.info.cluster_id, number, requests, manifest)
         failpoints.reach("mint.after")
         if pending is not None and missing_endorsers(view, pending, self._state(view)):
             return  # A voter went down during the minting. The next step aborts the generation while it still can.

@@ -103,7 +103,7 @@ class ClusterMachine(GatedMachine):
         if len(arguments) != len(types) or not all(map(of_kind, arguments, types, strict=True)):
             raise rejected("malformed", f"malformed arguments of {verb}", subject=verb)
         if verb != "genesis":
-            if cluster.facts() is None:
+            if cluster.info() is None:
                 raise rejected("no-cluster", "the cluster has no genesis yet")
             if (
                 verb not in (*destruction.ALLOWED_VERBS, "dismantle", "keep-queues")

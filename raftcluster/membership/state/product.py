@@ -44,11 +44,11 @@ def check_product(product: str) -> None:
 
 def _rename(tables: WritableClusterTables, time: int, product: str) -> Value:
     """Rename the cluster's product. Return the former product, or None if it already has that name."""
-    facts = tables.facts()
-    assert facts is not None, "only genesis comes without facts"
+    info = tables.info()
+    assert info is not None, "only genesis comes without facts"
     check_product(product)
     name = product_name(product)
-    former = product_name(facts.product)
+    former = product_name(info.product)
     if name == former:
         return None
     # Only two names are valid at a time, so a member that still runs a third one would no longer be able to link.
@@ -62,9 +62,9 @@ def _rename(tables: WritableClusterTables, time: int, product: str) -> Value:
             subject=others[0],
             remedy=f"restart them as {former!a} first",
         )
-    tables.put(FACTS, b"cluster", replace(facts, product=product).pack())
+    tables.put(FACTS, b"cluster", replace(info, product=product).pack())
     tables.put(FACTS, FORMER_PRODUCT, pack(former))
-    return facts.product
+    return info.product
 
 
 COMMANDS: Final[Commands] = {"product": (_rename, (str,))}

@@ -211,21 +211,21 @@ def product_name(product: str) -> str:
     return product.partition("/")[0]
 
 
-def differences(facts: ClusterFacts, product: str, schema: int, realm: str) -> list[str]:
+def differences(info: ClusterFacts, product: str, schema: int, realm: str) -> list[str]:
     """Return the reasons why a node with these properties cannot join the cluster."""
     reasons = []
-    wanted = product_name(facts.product)
+    wanted = product_name(info.product)
     if product_name(product) != wanted:
         reasons.append(
-            f"product: the cluster runs {facts.product!a}, this node {product!a}; any version of {wanted!a} may join"
+            f"product: the cluster runs {info.product!a}, this node {product!a}; any version of {wanted!a} may join"
         )
-    if schema != facts.schema:
+    if schema != info.schema:
         reasons.append(
-            f"schema: the cluster's tables have version {facts.schema}, this node's {schema}; "
-            f"only version {facts.schema} may join"
+            f"schema: the cluster's tables have version {info.schema}, this node's {schema}; "
+            f"only version {info.schema} may join"
         )
-    if realm != facts.realm:
+    if realm != info.realm:
         reasons.append(
-            f"trust realm: the cluster belongs to {facts.realm!a}, this node to {realm!a}; one cluster, one realm"
+            f"trust realm: the cluster belongs to {info.realm!a}, this node to {realm!a}; one cluster, one realm"
         )
     return reasons

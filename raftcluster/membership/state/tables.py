@@ -82,7 +82,7 @@ class ClusterTables:
         row = self.get(FACTS, name.encode())
         return 0 if row is None else int(unpack(row))
 
-    def facts(self) -> ClusterFacts | None:
+    def info(self) -> ClusterFacts | None:
         """Return the cluster's identity, or None before the `genesis` command."""
         return self._read(FACTS, b"cluster", ClusterFacts)
 
@@ -186,10 +186,10 @@ class ClusterTables:
     def product_names(self) -> list[str]:
         """Return the product's current and former names while it is being renamed, and an empty list otherwise."""
         former = self.get(FACTS, FORMER_PRODUCT)
-        facts = self.facts()
-        if former is None or facts is None:
+        info = self.info()
+        if former is None or info is None:
             return []
-        return [product_name(facts.product), str(unpack(former))]
+        return [product_name(info.product), str(unpack(former))]
 
     def head(self) -> ManifestLink | None:
         """Return the newest link of the manifest chain, or None before the `genesis` command."""
@@ -310,7 +310,7 @@ class ClusterView:
     `ClusterView.read` to `Host.query`.
     """
 
-    facts: ClusterFacts | None
+    info: ClusterFacts | None
     revision: int
     """Counter that each successful `cluster` command increments. It orders views, even across restarts."""
     members: dict[str, Member]
@@ -367,7 +367,7 @@ class ClusterView:
         is_aborted = pending is None and active is not None and newest > active.number
         aborted = cluster.generation(newest) if is_aborted else None
         return cls(
-            facts=cluster.facts(),
+            info=cluster.info(),
             revision=cluster.read_number("revision"),
             members=cluster.members(),
             active=active,

@@ -122,8 +122,8 @@ def _destroy(
 
     The operator confirms by giving the cluster's `name`, and by setting `every_node` if there are several members.
     """
-    facts = tables.facts()
-    if facts is None or facts.name != name:
+    info = tables.info()
+    if info is None or info.name != name:
         raise rejected("not-confirmed", f"to destroy this cluster, confirm with its name, not {name!a}", subject=name)
     decided = tables.destruction()
     if decided is not None:

@@ -65,14 +65,14 @@ class DestructionRecorder:
 
     def local(self, view: ClusterView, voters: Collection[str]) -> dict[str, Any]:
         """Return the fields of `NodeState` that concern the destruction. `voters` are the Raft engine's voters."""
-        if view.destruction is None or view.head is None or view.facts is None:
+        if view.destruction is None or view.head is None or view.info is None:
             return {}
         manifest = view.head.content()
         event_id = view.destruction.event_id
         # The state machine stores the signatures unverified, so only the valid ones are counted here.
         signed = signers(manifest, DestructionStatement.of_view(view).pack(), view.destruction.signatures)
         own_archive = Archive(archive(self._directory.path))
-        self._recorded = self._recorded or own_archive.holds(view.facts.cluster_id, event_id)
+        self._recorded = self._recorded or own_archive.holds(view.info.cluster_id, event_id)
         return {
             "signed": self._node_id in signed,
             "endorsed": self._recorded or len(signed) >= signatures_awaited(view, voters),

@@ -82,13 +82,13 @@ class DestructionStatement(TableRow):
 
         It is the same on all nodes, because the rows that it is built from no longer change.
         """
-        assert view.facts is not None and view.destruction is not None and view.head is not None
+        assert view.info is not None and view.destruction is not None and view.head is not None
         decided = view.destruction
         members = {member.node_id: [member.name, member.host, member.port] for member in view.live().values()}
         return cls(
             KEEP_DATA_CONTEXT if view.is_dismantled else CONTEXT,
-            view.facts.cluster_id,
-            view.facts.name,
+            view.info.cluster_id,
+            view.info.name,
             decided.event_id,
             decided.reason,
             decided.at,

@@ -63,7 +63,7 @@ def endorse_amendment(view: ClusterView, keystore: Keystore) -> list[Value]:
 
 def _verify(view: ClusterView, pending: Generation) -> None:
     """Raise `Rejected` unless the manifest, the root, the certificates and the members' rows agree with each other."""
-    assert view.facts is not None
+    assert view.info is not None
     pins = {node_id: fingerprint(pem) for node_id, pem in pending.certificates.items()}
     if pending.manifest != _expected(view, pins).pack():
         raise _bad(f"the manifest of generation {pending.number} does not match the members")
@@ -76,7 +76,7 @@ def _verify(view: ClusterView, pending: Generation) -> None:
         }
     except Rejected as error:
         raise _bad(f"generation {pending.number}: {error.message}") from error
-    if subject != (view.facts.cluster_id, pending.number):
+    if subject != (view.info.cluster_id, pending.number):
         raise _bad(f"the root of generation {pending.number} is for another cluster or generation")
     live = view.live()
     for node_id, pin in pins.items():
@@ -88,7 +88,7 @@ def _verify(view: ClusterView, pending: Generation) -> None:
 
 def _expected(view: ClusterView, pins: Mapping[str, bytes]) -> Manifest:
     """Return the manifest that the pending generation must have, given its key fingerprints (`pins`) by node id."""
-    assert view.facts is not None and view.head is not None and view.pending is not None
+    assert view.info is not None and view.head is not None and view.pending is not None
     pending = view.pending
     if pending.phase not in ("collect", "trust"):
         # A majority has endorsed the manifest, and it is already in the chain.
@@ -97,7 +97,7 @@ def _expected(view: ClusterView, pins: Mapping[str, bytes]) -> Manifest:
     named = Manifest.read(pending.manifest).voters if pending.phase == "trust" else {}
     removed = [member for member in view.members.values() if member.role == "removed" and member.node_id in named]
     voters = [*view.live().values(), *(replace(member, role="voter") for member in removed)]
-    return expected_manifest(view.facts, view.head, voters, pending, pins)
+    return expected_manifest(view.info, view.head, voters, pending, pins)
 
 
 def _bad(why: str) -> Rejected:

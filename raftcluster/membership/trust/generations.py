@@ -92,17 +92,17 @@ MAX_OUTDATED_MS: Final = 7 * 86_400_000
 
 
 def _genesis(
-    tables: WritableClusterTables, time: int, facts: list[Value], founder: list[Value], minted: list[Value]
+    tables: WritableClusterTables, time: int, info: list[Value], founder: list[Value], minted: list[Value]
 ) -> Value:
-    """Store the cluster's facts, its founder and its first generation, and return the cluster's id.
+    """Store the cluster's identity, its founder and its first generation, and return the cluster's id.
 
-    This is the first command of every cluster. Repeating it with the same facts has no effect.
+    This is the first command of every cluster. Repeating it with the same identity has no effect.
     """
-    new_facts = ClusterFacts.of(facts)
-    stored_facts = tables.facts()
-    if stored_facts is not None:
-        cluster_id = stored_facts.cluster_id
-        if stored_facts == new_facts:
+    new_info = ClusterFacts.of(info)
+    stored_info = tables.info()
+    if stored_info is not None:
+        cluster_id = stored_info.cluster_id
+        if stored_info == new_info:
             return cluster_id
         raise rejected("has-genesis", f"this log belongs to cluster {cluster_id} already", subject=cluster_id)
 
@@ -113,7 +113,7 @@ def _genesis(
     if number < 1:
         raise rejected("malformed", "generations count from 1")
 
-    tables.put(FACTS, b"cluster", new_facts.pack())
+    tables.put(FACTS, b"cluster", new_info.pack())
     tables.put_number("active", number)
     tables.put_number("last", number)
     tables.put_member(
@@ -122,7 +122,7 @@ def _genesis(
 
     # The manifest chain starts here. Its first link has no predecessor, so no voter endorses it.
     first_manifest = Manifest(
-        MANIFEST, new_facts.cluster_id, number, sequence=1, txid="genesis", previous=b"", voters={node_id: pin}
+        MANIFEST, new_info.cluster_id, number, sequence=1, txid="genesis", previous=b"", voters={node_id: pin}
     )
     if manifest != first_manifest.pack():
         raise rejected("other-manifest", "the manifest is not the one of the first generation", subject=str(number))
@@ -149,7 +149,7 @@ def _genesis(
             retired=time,
         ),
     )
-    return new_facts.cluster_id
+    return new_info.cluster_id
 
 
 # ---- step 1: start a generation and collect certificate requests
@@ -182,8 +182,8 @@ def check_joiner(tables: ClusterTables, time: int, joiner: list[Any]) -> Invitat
     check_address(host, port)
     if not 1 <= len(node_id) <= 64 or len(request_hash) != 32 or not 1 <= len(request) <= REQUEST_BYTES:
         raise rejected("malformed", "malformed joiner", subject=name)
-    facts = tables.facts()
-    differing = differences(facts, product, schema, realm) if facts is not None else []
+    info = tables.info()
+    differing = differences(info, product, schema, realm) if info is not None else []
     if differing:
         raise rejected("incompatible", f"{name} cannot join: {'; '.join(differing)}", subject=name)
 
@@ -551,7 +551,7 @@ def abort_generation(tables: WritableClusterTables, time: int, pending: Generati
 
 
 def expected_manifest(
-    facts: ClusterFacts, head: ManifestLink, live: Iterable[Member], generation: Generation, pins: Mapping[str, bytes]
+    info: ClusterFacts, head: ManifestLink, live: Iterable[Member], generation: Generation, pins: Mapping[str, bytes]
 ) -> Manifest:
     """Return the only valid manifest for `generation`. It names the voters that get a certificate.
 
@@ -563,7 +563,7 @@ def expected_manifest(
             voters[member.node_id] = pins[member.node_id]
     return Manifest(
         context=MANIFEST,
-        cluster_id=facts.cluster_id,
+        cluster_id=info.cluster_id,
         generation=generation.number,
         sequence=generation.sequence,
         txid=generation.txid,
@@ -611,10 +611,10 @@ def _minted(
         certificates[node_id] = certificate
         pins[node_id] = pin
     live = {member.node_id: member for member in tables.live_members()}
-    facts = tables.facts()
+    info = tables.info()
     head = tables.head()
-    assert facts is not None and head is not None, "there was a genesis"
-    if manifest != expected_manifest(facts, head, live.values(), pending, pins).pack():
+    assert info is not None and head is not None, "there was a genesis"
+    if manifest != expected_manifest(info, head, live.values(), pending, pins).pack():
         raise rejected("other-manifest", f"the manifest is not the one of generation {number}", subject=str(number))
 
     # A member may link with either its old key or its new one, so that members can switch independently.

@@ -354,8 +354,8 @@ class RecoveryInquiry(Occasional):
 
     def _step(self) -> float:
         view = self._host.query("cluster", ClusterView.read)
-        if view.facts is not None:
-            self._poll(view, view.facts.cluster_id)
+        if view.info is not None:
+            self._poll(view, view.info.cluster_id)
         return self._poll_interval_s
 
     def _poll(self, view: ClusterView, cluster_id: str) -> None:

@@ -30,10 +30,10 @@ class OwnAddress:
     Only one thread at a time calls `look`, but any thread may read `lost`.
     """
 
-    def __init__(self, directory: DataDirectory, facts: Mapping[str, Any]) -> None:
-        """Load the host's last known addresses from `facts`, the content of node.json."""
+    def __init__(self, directory: DataDirectory, metadata: Mapping[str, Any]) -> None:
+        """Load the host's last known addresses from `metadata`, the content of node.json."""
         self._directory = directory
-        self._known: list[str] = facts.get(_FIELD, [])
+        self._known: list[str] = metadata.get(_FIELD, [])
         self.lost: LostAddress | None = None
 
     def look(self, advertised: Address, peer_hosts: Collection[str]) -> None:

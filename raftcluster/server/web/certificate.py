@@ -42,7 +42,7 @@ class WebCertificate:
         if not exists(self._files[0]):
             if not exists(self._files[1]):
                 node.directory.write(KEY, certificates.new_key())
-            names = [node.api.name, node.facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
+            names = [node.api.name, node.metadata["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
             key = _read(self._files[1])
             node.directory.write(CERTIFICATE, certificates.self_signed(key, names, limits.WEB_CERTIFICATE_DAYS))
         self._last_error = ""

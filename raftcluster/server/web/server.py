@@ -48,7 +48,7 @@ class WebServer:
 
     def start(self) -> None:
         """Bind and serve. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
-        host = self._node.facts["advertise"][0] if self._listen[0] in ("", "0.0.0.0", "::") else self._listen[0]
+        host = self._node.metadata["advertise"][0] if self._listen[0] in ("", "0.0.0.0", "::") else self._listen[0]
         with ExitStack() as starting:
             listener = starting.enter_context(open_listener(self._listen))
             self.url = f"https://{sockets.text((host, sockets.bound(listener)[1]))}/"
@@ -62,7 +62,7 @@ class WebServer:
             starting.pop_all()
         log.info("status page at %s; raftcluster web token prints the link to sign in", self.url)
 
-    def facts(self) -> WebStatus:
+    def status(self) -> WebStatus:
         """Return the page's `url`, and the `fingerprint` (SHA-256) of its certificate."""
         return {"url": self.url, "fingerprint": self._served_fingerprint}
 

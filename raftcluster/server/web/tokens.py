@@ -57,7 +57,7 @@ def issue(
     expires = None if lifetime is None else math.ceil(time.time() + lifetime)
     if desk is not None:
         if not node.api.has_mail:
-            raise without_mail(node.facts["cluster"], "help desk")
+            raise without_mail(node.metadata["cluster"], "help desk")
         if metrics:
             raise invalid("desk", desk, "a token cannot be for both metrics and the help desk: issue two")
         if not (type(desk) is str and desk.strip() and desk.isprintable() and len(desk) <= DESK_NAME_CHARACTERS):

@@ -140,8 +140,8 @@ class Player:
 
     def _identity(self, host: Host) -> dict[str, object]:
         """Return the host's node.json, without the addresses that a running node stores there by itself."""
-        facts = json.loads((host.data / "node.json").read_bytes()) if host.has_data else {}
-        return {name: value for name, value in facts.items() if name != "known_addresses"}
+        metadata = json.loads((host.data / "node.json").read_bytes()) if host.has_data else {}
+        return {name: value for name, value in metadata.items() if name != "known_addresses"}
 
     def _pursue(self, step: Step, goals: list[Goal], member: Host) -> None:
         """Run the commands in the step's manner, judge their outcomes, and run them again until they succeed."""

@@ -30,7 +30,7 @@ from tests.support.helpers import eventually
 from tests.support.local_host import MemoryRows
 from tests.support.parts import backend_of
 
-FACTS: Final = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
+METADATA: Final = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 VERDICT: Final = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 TRANSPORTS: Final = ("udp", "tcp", "tls")
 AHEAD: Final = 10_000  # entries put before the writer is waited for
@@ -44,7 +44,7 @@ class Run:
     def __init__(self, kind: str, folder: Path) -> None:
         self.kind, self.receiver = kind, Rsyslog(folder)
         self.local = make_local_config(MemoryRows())
-        self.log = make_maillog(folder / "maillog", self.local, FACTS)
+        self.log = make_maillog(folder / "maillog", self.local, METADATA)
         self.set(file_bytes=4 * limits.MIB, keep_bytes=2 * limits.GIB)
         if kind == "tls":
             self.set(export_ca=str(self.receiver.ca), export_certificate=str(self.receiver.node_pem))

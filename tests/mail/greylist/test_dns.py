@@ -33,10 +33,10 @@ from raftcluster.mail.greylist.dns import resolver as dns_resolver
 from raftcluster.mail.greylist.dns import service, wire
 from raftcluster.mail.greylist.dns import spf as dns_spf
 from raftcluster.mail.greylist.dns.checks import DnsChecks
-from raftcluster.mail.greylist.dns.facts import DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import VARIABLE, Nameservers
 from raftcluster.mail.greylist.dns.probes import Probes
 from raftcluster.mail.greylist.dns.resolver import CachingResolver
+from raftcluster.mail.greylist.dns.results import DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.service import Lookups
 from raftcluster.mail.greylist.exempt import built_in as exemptions
 from raftcluster.mail.greylist.lists.machine import ListsMachine
@@ -719,12 +719,12 @@ def test_compiled_spf_record_expires_with_its_shortest_ttl(
 def test_compiled_spf_cache_is_bounded(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "SPF_COMPILED_BYTES", 4_000)
     client, domains = ip_address(MAIL["client"]), [f"{each}.example" for each in "abcde"]
-    facts: SimpleQueue[Any] = SimpleQueue()
+    results: SimpleQueue[Any] = SimpleQueue()
     with closing(Lookups(Nameservers.of(server.address))) as lookups:
         for domain in domains:
             server.spf(domain, POOL)
-            lookups.ask(DnsQuestion(client, f"a@{domain}", "", ()), 60, facts.put)
-            assert facts.get(timeout=60).spf.result == "pass"
+            lookups.ask(DnsQuestion(client, f"a@{domain}", "", ()), 60, results.put)
+            assert results.get(timeout=60).spf.result == "pass"
         assert [each for each in domains if lookups.known_spf(each, client.packed)] == domains[-2:]
 
 

@@ -33,7 +33,7 @@ from tests.support.receivers import DatagramReceiver, StreamReceiver
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-FACTS = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
+METADATA = {"name": "mx1.example.org", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 MAIL = Mail("192.0.2.7", None, "a@example.net", "b@example.org", "1", False, False, "mx")
 VERDICT = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 
@@ -51,7 +51,7 @@ class Sender:
         self.local = make_local_config(self.rows)
         self.supervision = Supervision()
         with self.supervision.adopting():
-            self.log = make_maillog(self.folder / "maillog", self.local, FACTS)
+            self.log = make_maillog(self.folder / "maillog", self.local, METADATA)
 
     def set(self, **settings: Any) -> None:
         for name, value in settings.items():

@@ -27,7 +27,7 @@ from tests.support.local_host import MemoryRows
 from tests.support.parts import backend_of
 
 MAIL = Mail("192.0.2.7", None, "a@example.net", "b@example.org", "1", False, False, "mx")
-FACTS = {"name": "mx1", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
+METADATA = {"name": "mx1", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 VERDICT = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 
 
@@ -217,7 +217,7 @@ class LoggingNode:
 
     def __init__(self, folder: Path) -> None:
         self.local = make_local_config(MemoryRows())
-        self.log = make_maillog(folder / "maillog", self.local, FACTS)
+        self.log = make_maillog(folder / "maillog", self.local, METADATA)
 
     def decided(self, count: int = 1) -> None:
         for _ in range(count):
@@ -306,7 +306,7 @@ def test_settings_changes_take_effect_immediately(node: LoggingNode) -> None:
 def test_unknown_settings_are_ignored(tmp_path: Path) -> None:
     rows = MemoryRows()
     make_local_config(rows).set("local/maillog/of_tomorrow", 1)
-    log = make_maillog(tmp_path / "maillog", make_local_config(rows), FACTS)
+    log = make_maillog(tmp_path / "maillog", make_local_config(rows), METADATA)
     backend_of(log).decided(MAIL, VERDICT, "policy")
     assert log.flush()
     assert backend_of(log).settings == MailLogSettings()
@@ -315,7 +315,7 @@ def test_unknown_settings_are_ignored(tmp_path: Path) -> None:
 
 def test_unreadable_log_directory_does_not_prevent_startup(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
-    log = make_maillog(tmp_path / "maillog", make_local_config(MemoryRows()), FACTS)
+    log = make_maillog(tmp_path / "maillog", make_local_config(MemoryRows()), METADATA)
     backend_of(log).decided(MAIL, VERDICT, "policy")
     assert "Not a directory" in str(log.status()["trouble"])
     backend_of(log).close()
@@ -324,7 +324,7 @@ def test_unreadable_log_directory_does_not_prevent_startup(tmp_path: Path) -> No
 def test_disabling_a_broken_mail_log_clears_its_alarm(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
     local = make_local_config(MemoryRows())
-    log = make_maillog(tmp_path / "maillog", local, FACTS)
+    log = make_maillog(tmp_path / "maillog", local, METADATA)
     assert "maillog" in backend_of(log).alarms()
     local.set("local/maillog/enabled", False)
     assert backend_of(log).alarms() == {}

@@ -207,7 +207,7 @@ class Driver:
         election.start_pre_vote = start_pre_vote  # type: ignore[method-assign]
 
     def _root_keys(self) -> list[Path]:
-        keystore = Keystore(self._node._directory, self._node._facts["cluster_id"], self._node.id)
+        keystore = Keystore(self._node._directory, self._node._metadata["cluster_id"], self._node.id)
         return keystore.root_keys()
 
     def _count(self, triplet: int, consistency: Consistency) -> int:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from raftcluster.mail.greylist.dns.facts import ClientAddress
+from raftcluster.mail.greylist.dns.results import ClientAddress
 
 ALWAYS_LISTED: Final = "2.0.0.127"
 NEVER_LISTED: Final = "1.0.0.127"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 # Only the node uses it, so workers do not load it.
-__lazy_modules__ = ["raftcluster.mail.greylist.dns.facts"]
+__lazy_modules__ = ["raftcluster.mail.greylist.dns.results"]
 
 import os
 import re
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, spell_address, to_address, with_brackets
 from raftcluster.internal.system.variables import read_variable
-from raftcluster.mail.greylist.dns.facts import ClientAddress
+from raftcluster.mail.greylist.dns.results import ClientAddress
 
 VARIABLE: Final = "RAFTCLUSTER_NAMESERVERS"
 DNS_PORT: Final = 53

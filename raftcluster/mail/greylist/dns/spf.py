@@ -21,8 +21,8 @@ import spftrace.parser
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.mail.greylist import limits
-from raftcluster.mail.greylist.dns.facts import ClientAddress, SpfResult
 from raftcluster.mail.greylist.dns.resolver import Texts
+from raftcluster.mail.greylist.dns.results import ClientAddress, SpfResult
 
 SPF_NETWORKS: Final = 600
 """Maximum number of items in all records of an SPF evaluation, since each costs time. Exceeding it is a permerror.

@@ -29,8 +29,8 @@ from spftrace.parser import QUALIFIERS
 
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.dns import spf
-from raftcluster.mail.greylist.dns.facts import ClientAddress, CompiledSpf, SpfResult
 from raftcluster.mail.greylist.dns.resolver import CachedAnswer, CachingResolver, Texts
+from raftcluster.mail.greylist.dns.results import ClientAddress, CompiledSpf, SpfResult
 
 _MAX_NETWORK_TERM_BYTES: Final = len(" +ip6:/128") + 45
 """Maximum length of an `ip4` or `ip6` term. An IPv6 address has at most 45 characters."""

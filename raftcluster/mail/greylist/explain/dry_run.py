@@ -11,7 +11,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.greylist.dns.checks import DnsChecks
-from raftcluster.mail.greylist.dns.facts import DnsFacts
+from raftcluster.mail.greylist.dns.results import DnsResults
 from raftcluster.mail.greylist.dns.rules import objection
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
@@ -38,11 +38,11 @@ class DryRun:
         self._steps: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._explained: list[tuple[Verdict, dict[str, Value]]] = []
         self._was_conditional = False
-        self.facts: list[DnsFacts] = []
+        self.results: list[DnsResults] = []
         """The DNS answers that the check used."""
         self.is_exempt_at_once = False
         """Whether stage 1 exempted the mail unconditionally."""
-        self._pipeline = Pipeline(screen, packer, self, dns, self.facts.append)
+        self._pipeline = Pipeline(screen, packer, self, dns, self.results.append)
 
     def run(self, current: SettingsRevision, mail: Mail) -> dict[str, Value] | str:
         """Return the explanation of the final verdict, or only its reason if the mail is exempt.
@@ -73,7 +73,7 @@ class DryRun:
     def objection(self) -> str:
         """Return the reason why DNS denied the mail an exemption, or an empty string."""
         if self._was_conditional or any(verdict.reason == CORRESPONDENT for verdict, _ in self._explained):
-            return next(filter(None, map(objection, self.facts)), "")
+            return next(filter(None, map(objection, self.results)), "")
         return ""
 
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:

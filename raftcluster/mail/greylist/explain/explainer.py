@@ -15,7 +15,7 @@ from raftcluster.internal.host import Consistency, Host, Outage
 from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.dns.checks import DnsChecks
-from raftcluster.mail.greylist.dns.facts import DnsFacts
+from raftcluster.mail.greylist.dns.results import DnsResults
 from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.explain.dry_run import DryRun
 from raftcluster.mail.greylist.explain.explanation import as_exempt, as_undecided, explain
@@ -79,7 +79,7 @@ class Explainer:
             explanation = outcome
 
         # The verdict is final here. The rest only describes it.
-        facts = dry_run.facts[-1] if dry_run.facts else self._look_up_facts(settings, mail, explanation)
+        results = dry_run.results[-1] if dry_run.results else self._look_up_dns(settings, mail, explanation)
         if (entry := ruling.entry) is not None:
             explanation["text"] += f" (entry: {entry.effect} {entry.kind} {entry.pattern})"
         remark = dry_run.objection()
@@ -94,7 +94,7 @@ class Explainer:
         lists = SILENT if ruling.rule == ALLOWED and explanation["rule"] != ALLOWED else ruling.rule
         is_deferred = explanation["action"] != PASS
         reply = to_reply(settings.text, explanation["seconds_left"], mail.recipient) if is_deferred else ""
-        return {**explanation, "lists": lists, "spf": facts.spf.result, "reply": reply}
+        return {**explanation, "lists": lists, "spf": results.spf.result, "reply": reply}
 
     def _is_cut_off(self) -> bool:
         """Return True if the cluster cannot decide checks now. Waits briefly for an election, as a check does."""
@@ -105,15 +105,15 @@ class Explainer:
             time.sleep(_POLL_SECONDS)
         return True
 
-    def _look_up_facts(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
-        """Look up the DNS facts for a mail that has to wait. For any other mail, return empty facts.
+    def _look_up_dns(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsResults:
+        """Look up the DNS results for a mail that has to wait. For any other mail, return empty results.
 
         This is needed if the dry run made no lookup, for example because the SPF result was cached.
         """
         if self.dns is None or not explanation["seconds_left"]:
-            return DnsFacts()
+            return DnsResults()
         question = self.dns.question_after_deferral(settings, mail)
-        return DnsFacts() if question is None else self.dns.facts(question)
+        return DnsResults() if question is None else self.dns.results(question)
 
     def _read_records(self, consistency: Consistency, is_cut_off: bool, request: CheckRequest) -> dict[str, Value]:
         """Explain a request from the records.

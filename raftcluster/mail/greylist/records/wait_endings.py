@@ -239,7 +239,7 @@ class WaitEndings(Occasional):
         checked = list(lookups)
         for position, mail in self._host.query(NAME, partial(_forgeries_that_would_end_waits, lookups)):
             question = self._dns.question_about_sender(current.settings, mail)
-            if question is not None and self._dns.facts(question).spf.result in _SPF_NOT_LISTED:
+            if question is not None and self._dns.results(question).spf.result in _SPF_NOT_LISTED:
                 request = CheckRequest(self._host.id, self._node, current, mail, None, Findings())
                 checked[position] = lookups[position]._replace(request=request)
         return checked
@@ -248,7 +248,7 @@ class WaitEndings(Occasional):
         """Return the sender's domain if SPF lists the client as one of its mail servers, or else an empty string."""
         if self._dns is None or (question := self._dns.question_after_deferral(current.settings, mail)) is None:
             return ""
-        return spf_pool(mail, self._dns.facts(question))
+        return spf_pool(mail, self._dns.results(question))
 
     def _build_commands(self, lookups: list[_Lookup], tables: ReadTables, now: int) -> list[Value]:
         """Read the records of earlier attempts, and return the commands that bring them up to date."""

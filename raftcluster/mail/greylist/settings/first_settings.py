@@ -20,15 +20,15 @@ class FirstSettings(Background):
     """Background task that creates the first revision of the settings as soon as there is a leader.
 
     It does nothing if a revision already exists, if this node is not the founder, or if `init` was called without
-    `two_hosts`. `facts` is the content of node.json.
+    `two_hosts`. `metadata` is the content of node.json.
     """
 
-    def __init__(self, greylist: Greylist, facts: Mapping[str, Any]) -> None:
+    def __init__(self, greylist: Greylist, metadata: Mapping[str, Any]) -> None:
         self._greylist = greylist
-        self._author = facts["name"]
+        self._author = metadata["name"]
         super().__init__(
             "first-settings",
-            is_needed=bool(facts.get(TWO_HOSTS)) and facts["founder"] == facts["node_id"],
+            is_needed=bool(metadata.get(TWO_HOSTS)) and metadata["founder"] == metadata["node_id"],
             postpone_seconds=limits.RESEND_SECONDS,
         )
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from raftcluster.mail.greylist.dns.checks import DnsChecks
-from raftcluster.mail.greylist.dns.facts import DnsFacts
+from raftcluster.mail.greylist.dns.results import DnsResults
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.settings.known import UNKNOWN
@@ -34,15 +34,15 @@ class Pipeline:
         packer: Packer,
         decider: Deciding,
         dns: DnsChecks | None,
-        on_facts: Callable[[DnsFacts], None] = lambda facts: None,
+        on_results: Callable[[DnsResults], None] = lambda results: None,
         first_data: FirstDataWait | None = None,
     ) -> None:
-        """Connect the stages. `on_facts` is called with each DNS answer that a check uses."""
+        """Connect the stages. `on_results` is called with each DNS answer that a check uses."""
         self._screen = screen
         self._packer = packer
         self._decider = decider
         self._first_data = first_data
-        self._review = Review(dns, self._rerun, self.count_exempt, on_facts)
+        self._review = Review(dns, self._rerun, self.count_exempt, on_results)
         self._exempt: Counter[str] = Counter()
         self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
 

@@ -18,9 +18,9 @@ from tests.support.cluster_log import genesis, key, mint_command, trust_command
 IDS = ("id-1", "id-2", "id-3", "id-4", "", "i" * 65, "\u00e9" * 500)
 NAMES = ("mx1.example.org", "mx2.example.org", "mx3.example.org", "MX", "", "-")
 HASH = b"h" * 32
-FACTS = ["c1", "mail", True, "mta/1", 1, "standalone", "id-1"]
+CLUSTER_INFO = ["c1", "mail", True, "mta/1", 1, "standalone", "id-1"]
 FOUNDER = ["id-1", "mx1.example.org", "192.0.2.1", 9777, "mta/1"]
-GENESIS = genesis(FACTS, FOUNDER)
+GENESIS = genesis(CLUSTER_INFO, FOUNDER)
 
 
 def seeds() -> Iterable[bytes]:
@@ -99,7 +99,7 @@ def _next(source: Source, view: ClusterView) -> list[list[Any]]:
         ["recorded", node],
         ["mark"],
     ]
-    if view.pending is not None and view.facts is not None and view.head is not None and view.active is not None:
+    if view.pending is not None and view.info is not None and view.head is not None and view.active is not None:
         coming = [mint_command(view), trust_command(view, node), ["csr", number, node, request]]
         return coming if source.flag() else commands + coming
     return commands

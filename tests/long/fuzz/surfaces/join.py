@@ -57,7 +57,7 @@ from tests.long.fuzz.source import Source
 from tests.support.builders import make_members
 from tests.support.local_host import LocalHost
 
-FACTS = ["c1", "mail", True, "mta/1", 1, "standalone", FOUNDER]
+CLUSTER_INFO = ["c1", "mail", True, "mta/1", 1, "standalone", FOUNDER]
 NONCE = bytes(16)
 NOW_MS = 1_750_000_000_000
 _FOLDER = tempfile.TemporaryDirectory(prefix="raftcluster-fuzz-")
@@ -204,7 +204,7 @@ def _request(source: Source) -> None:
     host = LocalHost([ClusterMachine()])
     founder = [FOUNDER, "mx1.example.org", "192.0.2.1", 9777, "mta/1"]
     minted = [1, ROOT, CERTIFICATE, PIN, LINK_1.manifest, LINK_1.signature]
-    host.propose("cluster", ["genesis", FACTS, founder, minted])
+    host.propose("cluster", ["genesis", CLUSTER_INFO, founder, minted])
     host.propose("cluster", ["invite", TOKEN.id, TOKEN.public_key(), "mx2.example.org", 3600, []])
     if source.flag():
         host.propose("cluster", ["rotate", "tx", [], True])
@@ -250,7 +250,7 @@ def _bundle(source: Source) -> None:
     member = [FOUNDER, "mx1.example.org", "192.0.2.1", 9777, "voter", [PIN], 1, "mta/1", 0, 0]
     own = [NODE, "mx2.example.org", "192.0.2.2", 9777, "learner", [], 2, "mta/1", 0, 0]
     bundle: dict[Any, Any] = {
-        "facts": list(FACTS),
+        "facts": list(CLUSTER_INFO),
         "generation": 2,
         "certificate": CERTIFICATE_2,
         "roots": {1: ROOT, 2: ROOT_2},

@@ -58,7 +58,7 @@ class CompiledSpf(NamedTuple):
 
 
 @dataclass(slots=True)
-class DnsFacts:
+class DnsResults:
     """The DNS results for one check, filled in as the answers arrive."""
 
     spf: SpfResult = SpfResult()  # noqa: RUF009 (immutable)
