@@ -1,7 +1,7 @@
-"""A state machine's audit trail: entries ("acts") numbered from 1. `history_limits` says which are kept.
+"""A state machine's audit trail: entries numbered from 1. `history_limits` says which are kept.
 
-    acts      number (8) -> the act's fields
-    state     "acts" -> the newest act's number
+    acts      number (8) -> the entry's fields
+    state     "acts" -> the newest entry's number
 
 A machine with a trail must declare both tables.
 

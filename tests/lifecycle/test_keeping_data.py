@@ -163,7 +163,7 @@ def test_messages_that_both_clusters_know_are_released_once(tmp_path, start, smt
             ("held", "released", "discarded", "discarded in bulk", "released, then discarded in bulk"), repeat=2
         )
     )
-    monkeypatch.setattr("raftcluster.mail.quarantine.machine.SINGLE_ACTS", 0)
+    monkeypatch.setattr("raftcluster.mail.quarantine.machine.SINGLE_ENTRIES", 0)
     with start(standalone(tmp_path, "former")) as node:
         held = {hold(node, each): each for each in map(message, map(str, fates))}
         node.backup(tmp_path / "backup")

@@ -72,6 +72,7 @@ ON_STREAMS = {
 RENAMED = {
     "membership.state.audit_trail.MAX_ENTRIES": "HISTORY_REVISIONS",
     "membership.trust.generations.MAX_ASLEEP_MS": "MAX_OUTDATED_MS",
+    "quarantine.machine.SINGLE_ACTS": "SINGLE_ENTRIES",
 }
 """A constant as a release has recorded it -> its present name, without module and leading underscore."""
 NEVER_STORED = {

@@ -15,7 +15,7 @@ from raftcluster.mail.greylist.lists import machine as lists
 from raftcluster.mail.greylist.machine.machine import (
     NAME,
     RecordsAct,
-    read_acts,
+    read_audit_entries,
     read_settings,
     read_settings_changes,
     read_settings_history,
@@ -148,15 +148,17 @@ class RecordsTrail(AuditTrail):
 
     def newest(self, host: Host, limit: int) -> Iterator[Audited]:
         def read(tables: ReadTables, now: int) -> list[RecordsAct]:
-            return read_acts(tables, max(0, trail.read_newest(tables) - limit), limit)
+            return read_audit_entries(tables, max(0, trail.read_newest(tables) - limit), limit)
 
-        for act in reversed(host.query(NAME, read)):
-            yield Audited(act.time, "records", act.number, act.what, act.detail, act.author, act.node, act.reason)
+        for entry in reversed(host.query(NAME, read)):
+            yield Audited(
+                entry.time, "records", entry.number, entry.what, entry.detail, entry.author, entry.node, entry.reason
+            )
 
     def steps_after(self, host: Host, number: int) -> Iterator[TrailStep]:
-        acts = host.query(NAME, lambda tables, _: read_acts(tables, number, PAGE_CHANGES))
-        if acts and acts[0].number > number + 1:
-            yield missed("greylist-missed", number, acts[0].number, part="records")
-        for act in acts:
-            fields = {"what": act.detail, **author_fields(act.author, act.reason, act.node, act.time)}
-            yield TrailStep(act.number, _RECORDS_EVENTS[act.what], fields)
+        entries = host.query(NAME, lambda tables, _: read_audit_entries(tables, number, PAGE_CHANGES))
+        if entries and entries[0].number > number + 1:
+            yield missed("greylist-missed", number, entries[0].number, part="records")
+        for entry in entries:
+            fields = {"what": entry.detail, **author_fields(entry.author, entry.reason, entry.node, entry.time)}
+            yield TrailStep(entry.number, _RECORDS_EVENTS[entry.what], fields)

@@ -10,7 +10,7 @@ from raftcluster.events.catalogue import EventKind, Field, utc_time
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
-from raftcluster.mail.quarantine.machine import NAME, QuarantineAct, read_acts
+from raftcluster.mail.quarantine.machine import NAME, QuarantineAuditEntry, read_audit_entries
 
 EVENT_KINDS: Final = (
     EventKind(
@@ -118,49 +118,51 @@ class QuarantineTrail(AuditTrail):
         return host.query(NAME, lambda tables, _: trail.read_newest(tables))
 
     def newest(self, host: Host, limit: int) -> Iterator[Audited]:
-        def read(tables: ReadTables, now: int) -> list[QuarantineAct]:
-            return read_acts(tables, max(0, trail.read_newest(tables) - limit), limit)
+        def read(tables: ReadTables, now: int) -> list[QuarantineAuditEntry]:
+            return read_audit_entries(tables, max(0, trail.read_newest(tables) - limit), limit)
 
-        for act in reversed(host.query(NAME, read)):
-            subject = act.message.hex()
-            if act.what == "settings":
-                subject = act.address.decode()
-            elif act.what in ("discarded-many", "evicted"):
-                subject = f"{act.deliveries} up to {subject}"
-            elif act.recipient:
-                subject += f" to {_address(act)}"
-            yield Audited(act.time, "quarantine", act.number, act.what, subject, act.author, act.node, act.detail)
+        for entry in reversed(host.query(NAME, read)):
+            subject = entry.message.hex()
+            if entry.what == "settings":
+                subject = entry.address.decode()
+            elif entry.what in ("discarded-many", "evicted"):
+                subject = f"{entry.deliveries} up to {subject}"
+            elif entry.recipient:
+                subject += f" to {_address(entry)}"
+            yield Audited(
+                entry.time, "quarantine", entry.number, entry.what, subject, entry.author, entry.node, entry.detail
+            )
 
     def steps_after(self, host: Host, number: int) -> Iterator[TrailStep]:
-        acts = host.query(NAME, lambda tables, _: read_acts(tables, number, PAGE_CHANGES))
-        if acts and acts[0].number > number + 1:
-            yield missed("quarantine-missed", number, acts[0].number)
-        for act in acts:
-            yield TrailStep(act.number, _EVENTS[act.what], _fields(act))
+        entries = host.query(NAME, lambda tables, _: read_audit_entries(tables, number, PAGE_CHANGES))
+        if entries and entries[0].number > number + 1:
+            yield missed("quarantine-missed", number, entries[0].number)
+        for entry in entries:
+            yield TrailStep(entry.number, _EVENTS[entry.what], _fields(entry))
 
 
-def _fields(act: QuarantineAct) -> dict[str, Field]:
-    author = {"author": act.author, "origin": act.node, "changed": utc_time(act.time)}
-    if act.what == "settings":
-        return {"changes": act.address.decode(), "reason": act.detail, **author}
-    if act.what in ("discarded-many", "evicted"):
-        return {"message_id": act.message.hex(), "count": act.deliveries, "reason": act.detail, **author}
-    if act.what == "discarded":
-        return {"message_id": act.message.hex(), "delivered": act.deliveries, **author}
-    if act.what == "exported":
-        return {"message_id": act.message.hex(), **author}
+def _fields(entry: QuarantineAuditEntry) -> dict[str, Field]:
+    author = {"author": entry.author, "origin": entry.node, "changed": utc_time(entry.time)}
+    if entry.what == "settings":
+        return {"changes": entry.address.decode(), "reason": entry.detail, **author}
+    if entry.what in ("discarded-many", "evicted"):
+        return {"message_id": entry.message.hex(), "count": entry.deliveries, "reason": entry.detail, **author}
+    if entry.what == "discarded":
+        return {"message_id": entry.message.hex(), "delivered": entry.deliveries, **author}
+    if entry.what == "exported":
+        return {"message_id": entry.message.hex(), **author}
     fields: dict[str, Field] = {
-        "message_id": act.message.hex(),
-        "number": act.recipient,
-        "recipient": _address(act),
+        "message_id": entry.message.hex(),
+        "number": entry.recipient,
+        "recipient": _address(entry),
         **author,
     }
-    if act.what in ("delivered", "failed"):
-        fields["detail"] = act.detail
-    if act.what == "delivered":
-        fields["deliveries"] = act.deliveries
+    if entry.what in ("delivered", "failed"):
+        fields["detail"] = entry.detail
+    if entry.what == "delivered":
+        fields["deliveries"] = entry.deliveries
     return fields
 
 
-def _address(act: QuarantineAct) -> str:
-    return act.address.decode("utf-8", "backslashreplace")
+def _address(entry: QuarantineAuditEntry) -> str:
+    return entry.address.decode("utf-8", "backslashreplace")

@@ -9,13 +9,13 @@ Tables
               "retention" -> the id up to which a changed retention was applied, while that is under way;
               "hand-over" -> `HandOver`; "keeper " + id -> the id of the node that keeps the message (see `division`);
               "deleted " + id -> the former expiry (8) of a discarded or evicted message; "deletions" -> their number
-    acts      the `trail` of releases and discards: see `QuarantineAct`
+    acts      the `trail` of releases and discards: see `QuarantineAuditEntry`
 
 Commands
     ["capture", id, envelope, digest, size, reference, reason, lifetime ms, node, seal] -> [captured, expires]
     ["claim", id, number, node id, node name, author, ms]                               -> [token, until]
     ["claim-again", the arguments of "claim", the token of the last claim]              -> [token, until]
-    ["export", id, author, node name]                                                   -> None: it only records the act
+    ["export", id, author, node name]                                                   -> None: it is only audited
     ["finish", id, number, token, whether it was delivered, detail, author, node name]  -> False on a second delivery
     ["discard", id, author, node name]                                                  -> whether it was there
     ["discard-many", ids, author, node name, reason]                                    -> [discarded, claimed ids]
@@ -114,7 +114,7 @@ EXPIRIES: Final = "expiries"
 SWEEP_ROWS: Final = 1_000  # Rows removed per tick. A message is always removed as a whole.
 BATCH_MESSAGES: Final = 250
 """Maximum number of messages that one command or tick discards, evicts, or assigns a new expiry time to."""
-SINGLE_ACTS: Final = 20
+SINGLE_ENTRIES: Final = 20
 """Maximum number of messages in a bulk discard that still gets one audit entry per message.
 
 A larger discard gets a single entry, so that it does not crowd other entries out of the trail.
@@ -141,10 +141,10 @@ SEAL_BYTES: Final = 32
 _RELEASE_FIELDS: Final = (int, str, int, str, str, str, int, int, int, int, str, int)
 _CONTEXT: Final = "raftcluster quarantine 1"
 
-ACT_KINDS: Final = ("claimed", "delivered", "failed", "discarded")
-RELEASE_ACT_KINDS: Final = ("reopened", "exported")
+AUDIT_KINDS: Final = ("claimed", "delivered", "failed", "discarded")
+RELEASE_AUDIT_KINDS: Final = ("reopened", "exported")
 """Kinds of audit entries for the commands `claim-again` and `export`."""
-UPKEEP_ACT_KINDS: Final = ("discarded-many", "evicted", "settings")
+UPKEEP_AUDIT_KINDS: Final = ("discarded-many", "evicted", "settings")
 """Kinds of audit entries for bulk operations and for settings changes."""
 _Origin = tuple[str, str, int, str]
 """Origin of an audit entry: author, node, time, and the SMTP server's answer or the reason."""
@@ -257,8 +257,8 @@ class RecordCopy(NamedTuple):
         return bytes(self.content[0])
 
 
-class QuarantineAct(NamedTuple):
-    """An audit trail entry ("act"): a step of a release, an export, a discard, an eviction, or a settings change.
+class QuarantineAuditEntry(NamedTuple):
+    """An audit trail entry: a step of a release, an export, a discard, an eviction, or a settings change.
 
     A release has one entry for its claim and one for its outcome. An entry for many messages has the id of the newest
     message in `message`, and the number of messages in `deliveries`. An entry for a settings change has no id, and has
@@ -267,7 +267,7 @@ class QuarantineAct(NamedTuple):
 
     number: int
     what: str
-    """One of `ACT_KINDS`, `RELEASE_ACT_KINDS` or `UPKEEP_ACT_KINDS`."""
+    """One of `AUDIT_KINDS`, `RELEASE_AUDIT_KINDS` or `UPKEEP_AUDIT_KINDS`."""
     message: bytes
     """The message's id."""
     recipient: int
@@ -334,7 +334,7 @@ class QuarantineMachine(GatedMachine):
             case ["export", message_id, author, node]:
                 _check_origin(author=author, node=node)
                 read_message(tables, time, message_id)
-                _record_act(tables, ("exported", message_id, 0, b"", author, node, time, 0, ""))
+                _append_audit(tables, ("exported", message_id, 0, b"", author, node, time, 0, ""))
                 return None
             case ["finish", message_id, number, token, bool(delivered), detail, author, node]:
                 check_text("detail", detail, limits.QUARANTINE_REASON_BYTES)
@@ -411,9 +411,9 @@ class QuarantineMachine(GatedMachine):
             check_bytes("end and id", key, NUMBER.size + ID_BYTES)
             check_marker(value)
         elif table == ACTS:
-            act = QuarantineAct(*trail.decode(key, value))
-            check_row(act, int, str, bytes, int, bytes, str, str, int, int, str)
-            if act.what not in ACT_KINDS + RELEASE_ACT_KINDS + UPKEEP_ACT_KINDS:
+            entry = QuarantineAuditEntry(*trail.decode(key, value))
+            check_row(entry, int, str, bytes, int, bytes, str, str, int, int, str)
+            if entry.what not in AUDIT_KINDS + RELEASE_AUDIT_KINDS + UPKEEP_AUDIT_KINDS:
                 raise ValueError("the act is of no known kind")
         elif key == SETTINGS:
             if made := codec.unpack(value):
@@ -504,9 +504,9 @@ def read_page(tables: ReadTables, time: int, after: bytes, limit: int, most: int
     return found, after if tables.scan(STATES, after + b"\0", limit=1) else b""
 
 
-def read_acts(tables: ReadTables, after: int, limit: int) -> list[QuarantineAct]:
+def read_audit_entries(tables: ReadTables, after: int, limit: int) -> list[QuarantineAuditEntry]:
     """Return up to `limit` audit trail entries whose sequence numbers are greater than `after`, in order."""
-    return [QuarantineAct(*fields) for fields in trail.read(tables, after, limit)]
+    return [QuarantineAuditEntry(*fields) for fields in trail.read(tables, after, limit)]
 
 
 def check_claimable(message: HeldMessage, release: Release, time: int) -> None:
@@ -740,7 +740,7 @@ def _evict(tables: Tables, time: int, message_ids: Sequence[bytes], node: str, l
     for message_id in message_ids:
         _delete(tables, time, message_id)
     if message_ids:
-        _record_act(tables, ("evicted", max(message_ids), 0, b"", "", node, time, len(message_ids), limit))
+        _append_audit(tables, ("evicted", max(message_ids), 0, b"", "", node, time, len(message_ids), limit))
 
 
 def _evict_for_host(tables: Tables, time: int, message_ids: Sequence[Value], node: str) -> list[Value]:
@@ -760,12 +760,12 @@ def _discard_many(tables: Tables, message_ids: Sequence[Value], origin: _Origin)
     author, node, time, reason = origin
     free, claimed = _split_by_claims(tables, time, message_ids)
     for message_id in free:
-        if len(free) <= SINGLE_ACTS:
+        if len(free) <= SINGLE_ENTRIES:
             delivered = read_message(tables, time, message_id).delivered
-            _record_act(tables, ("discarded", message_id, 0, b"", author, node, time, delivered, reason))
+            _append_audit(tables, ("discarded", message_id, 0, b"", author, node, time, delivered, reason))
         _delete(tables, time, message_id)
-    if len(free) > SINGLE_ACTS:
-        _record_act(tables, ("discarded-many", max(free), 0, b"", author, node, time, len(free), reason))
+    if len(free) > SINGLE_ENTRIES:
+        _append_audit(tables, ("discarded-many", max(free), 0, b"", author, node, time, len(free), reason))
     return [len(free), claimed]
 
 
@@ -793,7 +793,7 @@ def _configure(tables: Tables, changes: Value, origin: _Origin) -> None:
     if read_settings(tables).retention != before.retention:
         tables.put(STATE, RETENTION, b"")
     author, node, time, reason = origin
-    _record_act(tables, ("settings", b"", 0, describe_changes(changes).encode(), author, node, time, 0, reason))
+    _append_audit(tables, ("settings", b"", 0, describe_changes(changes).encode(), author, node, time, 0, reason))
 
 
 def _apply_retention(tables: Tables, time: int, after: bytes) -> None:
@@ -879,7 +879,7 @@ def _discard(tables: Tables, time: int, message_id: Value, author: str, node: st
                 remedy="wait a while",
             )
     _delete(tables, time, message_id)
-    _record_act(tables, ("discarded", message_id, 0, b"", author, node, time, message.delivered, ""))
+    _append_audit(tables, ("discarded", message_id, 0, b"", author, node, time, message.delivered, ""))
     return True
 
 
@@ -928,8 +928,8 @@ def _message(tables: ReadTables, message_id: bytes, state: bytes) -> HeldMessage
     return HeldMessage(Content(message_id, *fields), seal, *codec.unpack(state))
 
 
-def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origin: _Origin) -> None:
-    """Write the state of a release, and record `act` in the audit trail.
+def _put(tables: Tables, message: HeldMessage, release: Release, kind: str, origin: _Origin) -> None:
+    """Write the state of a release, and record `kind` in the audit trail.
 
     The audit entry takes its author, node, time and detail from `origin`. These values can differ from those in
     `release`, because another node may have claimed the recipient in the meantime.
@@ -938,13 +938,13 @@ def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origi
     tables.put(RELEASES, message_id + _RECIPIENT.pack(number), codec.pack(list(release[1:])))
     author, node, time, detail = origin
     address = message.envelope.recipients[number - 1].address
-    _record_act(tables, (act, message_id, number, address, author, node, time, release.deliveries, detail))
+    _append_audit(tables, (kind, message_id, number, address, author, node, time, release.deliveries, detail))
 
 
 def _put_state(tables: Tables, message: HeldMessage) -> None:
     tables.put(STATES, message.content.id, codec.pack(list(message[2:])))
 
 
-def _record_act(tables: Tables, fields: Sequence[Value]) -> None:
-    """Append a `QuarantineAct`, without its number, to the audit trail."""
+def _append_audit(tables: Tables, fields: Sequence[Value]) -> None:
+    """Append a `QuarantineAuditEntry`, without its number, to the audit trail."""
     trail.record(tables, fields, time_field=6)

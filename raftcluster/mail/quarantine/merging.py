@@ -35,10 +35,10 @@ from raftcluster.mail.quarantine.machine import (
     NAME,
     Content,
     HeldMessage,
-    QuarantineAct,
+    QuarantineAuditEntry,
     RecordCopy,
     Release,
-    read_acts,
+    read_audit_entries,
     read_message,
     read_page,
     read_releases,
@@ -53,7 +53,7 @@ _RELEASES_BYTES: Final = 32 * limits.KIB
 """Size above which the releases of a message lose their texts, so that its copy fits into a command."""
 _DELIVERIES: Final = "deliveries"
 """The only key of a batch that has audit entries instead of records."""
-_BATCH_ACTS: Final = 50
+_BATCH_ENTRIES: Final = 50
 _INTERRUPTED: Final = "the release was interrupted, and the mail server may have accepted the message"
 
 
@@ -77,12 +77,12 @@ def record_batches(tables: ReadTables, time: int) -> Iterator[Value]:
 
 def delivery_batches(tables: ReadTables, time: int) -> Iterator[Value]:
     """Yield the audit entries for the deliveries of messages whose records are gone, and so not in `record_batches`."""
-    acts = [
-        list(act)
-        for act in read_acts(tables, 0, limits.HISTORY_BURST)
-        if act.what == "delivered" and _find(act.message, tables, time) is None
+    entries = [
+        list(entry)
+        for entry in read_audit_entries(tables, 0, limits.HISTORY_BURST)
+        if entry.what == "delivered" and _find(entry.message, tables, time) is None
     ]
-    for some in batched(acts, _BATCH_ACTS, strict=False):
+    for some in batched(entries, _BATCH_ENTRIES, strict=False):
         yield {_DELIVERIES: [*some]}
 
 
@@ -128,18 +128,18 @@ class RecordMerge:
 
     def merge(self, batches: Sequence[Value]) -> None:
         """Merge the batches. Idempotent. Raises `Unavailable`, `OutcomeUnknown` and storage errors."""
-        acts = self._read_outcomes()
+        entries = self._read_outcomes()
         for batch in batches:
             if isinstance(batch, dict):
-                self._merge_deliveries([QuarantineAct(*each) for each in batch[_DELIVERIES]])
+                self._merge_deliveries([QuarantineAuditEntry(*each) for each in batch[_DELIVERIES]])
                 continue
             copies = [RecordCopy(*each) for each in batch]
-            named = [each.id.hex() for each in copies if each.id in acts]
+            named = [each.id.hex() for each in copies if each.id in entries]
             gone = set(self._host.query(NAME, partial(read_unrecorded, named))) if named else set()
             wanted = []
             for copy in copies:
-                past = acts[copy.id] if copy.id.hex() in gone else []
-                if any(act.what == "discarded" for act in past):
+                past = entries[copy.id] if copy.id.hex() in gone else []
+                if any(entry.what == "discarded" for entry in past):
                     self._delete_file(copy)
                 else:
                     wanted.append(_with_deliveries(copy, past))
@@ -150,24 +150,24 @@ class RecordMerge:
                         self._delete_file(copy)
                 wanted = [self._with_new_id(copy) for copy in wanted if copy.id in taken]
 
-    def _merge_deliveries(self, acts: Sequence[QuarantineAct]) -> None:
+    def _merge_deliveries(self, entries: Sequence[QuarantineAuditEntry]) -> None:
         """Add the deliveries in the former cluster's audit trail to the records that this cluster has."""
-        for message_id in dict.fromkeys(act.message for act in acts):
+        for message_id in dict.fromkeys(entry.message for entry in entries):
             if message := self._host.query(NAME, partial(_find, message_id)):
                 # The copy has expired, so that it cannot bring back a message that is discarded in the meantime.
                 copy = RecordCopy(list(message.content), message.seal, message.captured, expires=0, releases=[])
-                copy = _with_deliveries(copy, [act for act in acts if act.message == message_id])
+                copy = _with_deliveries(copy, [entry for entry in entries if entry.message == message_id])
                 propose(self._host, ["merge", [list(copy)], self._host.name])
 
-    def _read_outcomes(self) -> dict[bytes, list[QuarantineAct]]:
+    def _read_outcomes(self) -> dict[bytes, list[QuarantineAuditEntry]]:
         """Return the discards and deliveries in the cluster's audit trail, by message id."""
-        outcomes: dict[bytes, list[QuarantineAct]] = {}
+        outcomes: dict[bytes, list[QuarantineAuditEntry]] = {}
         after = 0
-        while acts := self._host.query(NAME, partial(_read_acts, after), consistency="linearizable"):
-            after = acts[-1].number
-            for act in acts:
-                if act.what in ("discarded", "delivered"):
-                    outcomes.setdefault(act.message, []).append(act)
+        while entries := self._host.query(NAME, partial(_read_audit_entries, after), consistency="linearizable"):
+            after = entries[-1].number
+            for entry in entries:
+                if entry.what in ("discarded", "delivered"):
+                    outcomes.setdefault(entry.message, []).append(entry)
         return outcomes
 
     def _with_new_id(self, copy: RecordCopy) -> RecordCopy:
@@ -202,17 +202,17 @@ class RecordMerge:
                 (self._folder / content.reference).unlink(missing_ok=True)
 
 
-def _with_deliveries(copy: RecordCopy, acts: Sequence[QuarantineAct]) -> RecordCopy:
+def _with_deliveries(copy: RecordCopy, entries: Sequence[QuarantineAuditEntry]) -> RecordCopy:
     """Add the deliveries that a cluster's audit trail has for a message whose record it has removed."""
     recipients = Content(*copy.content).check().recipients
     addresses = {number: each.address for number, each in enumerate(recipients, 1)}
     delivered = {
-        act.recipient: list(Release(act.recipient, "delivered", since=act.time, deliveries=act.deliveries))
-        for act in acts
-        if addresses.get(act.recipient) == act.address
+        entry.recipient: list(Release(entry.recipient, "delivered", since=entry.time, deliveries=entry.deliveries))
+        for entry in entries
+        if addresses.get(entry.recipient) == entry.address
     }
     return copy._replace(releases=list(({each[0]: each for each in copy.releases} | delivered).values()))
 
 
-def _read_acts(after: int, tables: ReadTables, now: int) -> list[QuarantineAct]:
-    return read_acts(tables, after, limits.SCAN_ROWS)
+def _read_audit_entries(after: int, tables: ReadTables, now: int) -> list[QuarantineAuditEntry]:
+    return read_audit_entries(tables, after, limits.SCAN_ROWS)

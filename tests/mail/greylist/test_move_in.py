@@ -119,8 +119,8 @@ def test_imported_triplet_expires_if_the_sender_never_retries(site: ImportTarget
 def test_large_import_creates_one_audit_entry(site: ImportTarget) -> None:
     rows = "".join(f"192.0.2.7,s{number}x@example.net,box@example.org\n" for number in range(3_000))
     move_in(site.greylist, "csv", site.file("known.csv", rows), author="admin")
-    (act,) = backend_of(site.greylist.records).acts()
-    assert (act.detail, act.author, site.greylist.stats()["records"]) == ("3000 records of csv", "admin", 3_000)
+    (entry,) = backend_of(site.greylist.records).acts()
+    assert (entry.detail, entry.author, site.greylist.stats()["records"]) == ("3000 records of csv", "admin", 3_000)
 
 
 def test_pending_triplet_is_still_greylisted_after_import(site: ImportTarget) -> None:

@@ -148,8 +148,8 @@ def test_forgotten_triplet_is_treated_as_new(host: LocalHost, greylist: Greylist
     assert greylist.check(**MAIL).reason == "waited"
     assert greylist.check(**{**MAIL, "recipient": "c@example.org"}).reason == "waited"
     assert greylist.records.forget(**{**MAIL, "sender": "no@example.net"})["forgotten"] == 0
-    (act, _) = backend_of(greylist.records).acts()
-    assert (act.what, act.author, act.node, act.reason) == ("forgotten", "admin", host.name, "a good one")
+    (entry, _) = backend_of(greylist.records).acts()
+    assert (entry.what, entry.author, entry.node, entry.reason) == ("forgotten", "admin", host.name, "a good one")
 
 
 def test_recreated_record_has_one_expiry_index_entry(host: LocalHost, greylist: Greylist) -> None:
@@ -312,8 +312,8 @@ def test_importing_an_export_is_idempotent(host: LocalHost, greylist: Greylist, 
     other = make_greylist(there)
     assert other.records.load(path, **WHY) == {"records": 31, "joined": 31, "expired": 0, "forgotten": 0}
     assert image(there) == image(host)
-    (act,) = backend_of(other.records).acts()
-    assert (act.what, act.detail, act.author) == ("imported", f"31 records of {path.name}", "admin")
+    (entry,) = backend_of(other.records).acts()
+    assert (entry.what, entry.detail, entry.author) == ("imported", f"31 records of {path.name}", "admin")
     other.records.load(path)
     assert image(there) == image(host)
     assert other.check(**mail(0)).reason == "known"

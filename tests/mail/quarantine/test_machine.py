@@ -19,7 +19,7 @@ from raftcluster.mail.quarantine.machine import (
     STATES,
     Content,
     QuarantineMachine,
-    read_acts,
+    read_audit_entries,
     read_message,
     read_page,
     read_release,
@@ -265,7 +265,7 @@ def test_audit_history_is_bounded(cluster: QuarantineHost, monkeypatch: pytest.M
     cluster.finish(message_id, first)
     cluster.finish(message_id, second)
     cluster.propose("quarantine", ["discard", message_id, "joe", "n3.test"])
-    found = read_acts(cluster.rows, 0, 10)
+    found = read_audit_entries(cluster.rows, 0, 10)
     assert [(each.number, each.what, each.node, each.deliveries) for each in found] == [
         (2, "claimed", "n2.test", 0),
         (3, "delivered", "n1.test", 1),

@@ -22,7 +22,7 @@ from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine.id_set import IdSet
-from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, read_acts, read_usage
+from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, read_audit_entries, read_usage
 
 _IDS: Final = 1_000
 """Number of ids compared per read on the tick thread."""
@@ -43,7 +43,7 @@ class _QuickCheck(NamedTuple):
     recorded: set[str]
     unrecorded: set[str]
     expiring: list[str]
-    newest_act: int
+    newest_audit_number: int
     records: int
 
 
@@ -60,7 +60,7 @@ class RecordIds:
         self._on_change = on_change
         self._throttle = rest
         self._expiring: list[str] = []
-        self._newest_act: int | None = None
+        self._newest_audit_number: int | None = None
         # Whether the tables have changed since the last full comparison started.
         self._has_changed = True
         self._compared_at = 0.0
@@ -101,10 +101,10 @@ class RecordIds:
         newest = next(self.ids.batches(_LIKELY_IDS), [])
         self._compare_after(newest[-1] if len(newest) == _LIKELY_IDS else "")
         likely = {*self._expiring, *self.ids.after("", _LIKELY_IDS)}
-        result = self._host.query(NAME, partial(_read_quick_check, likely, self._newest_act))
+        result = self._host.query(NAME, partial(_read_quick_check, likely, self._newest_audit_number))
         self._report(sorted(result.recorded - {*self.ids.among(result.recorded)}), self.ids.among(result.unrecorded))
         self._expiring = result.expiring
-        self._newest_act = result.newest_act
+        self._newest_audit_number = result.newest_audit_number
         return result.records == len(self.ids)
 
     def _compare_after(self, last: str) -> None:
@@ -138,10 +138,10 @@ def _read_states(after: str, tables: ReadTables, now: int) -> list[tuple[bytes, 
     return tables.scan(STATES, bytes.fromhex(after) + b"\0" if after else b"", limit=_IDS)
 
 
-def _read_quick_check(likely: set[str], known_act: int | None, tables: ReadTables, now: int) -> _QuickCheck:
-    newest_act = trail.read_newest(tables)
-    acts = [] if known_act is None else read_acts(tables, known_act, _IDS)
-    asked = likely | {act.message.hex() for act in acts if len(act.message) == ID_BYTES}
+def _read_quick_check(likely: set[str], known_audit_number: int | None, tables: ReadTables, now: int) -> _QuickCheck:
+    newest_audit_number = trail.read_newest(tables)
+    entries = [] if known_audit_number is None else read_audit_entries(tables, known_audit_number, _IDS)
+    asked = likely | {entry.message.hex() for entry in entries if len(entry.message) == ID_BYTES}
     recorded = {message_id for message_id in asked if tables.get(STATES, bytes.fromhex(message_id)) is not None}
     expiring = [key[NUMBER.size :].hex() for key, _ in tables.scan(EXPIRIES, limit=_LIKELY_IDS)]
-    return _QuickCheck(recorded, asked - recorded, expiring, newest_act, read_usage(tables)[0])
+    return _QuickCheck(recorded, asked - recorded, expiring, newest_audit_number, read_usage(tables)[0])

@@ -22,7 +22,7 @@ from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.copies.records import read_unrecorded
 from raftcluster.mail.quarantine.id_set import IdSet
-from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, QuarantineAct, read_acts
+from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, QuarantineAuditEntry, read_audit_entries
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.unmerged import is_merging
 
@@ -94,9 +94,9 @@ class Sweeper:
         This catches, for example, discards made while this host was down. Raises `Unavailable` and storage errors.
         """
         after = 0
-        while unrecorded and (acts := self._host.query(NAME, partial(_read_acts, after))):
-            after = acts[-1].number
-            discards = {act.message.hex(): act.time for act in acts if act.what == "discarded"}
+        while unrecorded and (entries := self._host.query(NAME, partial(_read_audit_entries, after))):
+            after = entries[-1].number
+            discards = {entry.message.hex(): entry.time for entry in entries if entry.what == "discarded"}
             # A file newer than the discard belongs to a retried capture, whose record may still arrive.
             ids = unrecorded.among(discards)
             self.note_gone(
@@ -173,5 +173,5 @@ def _has_overdue_record(tables: ReadTables, now: int) -> bool:
     return bool(tables.scan(EXPIRIES, stop=NUMBER.pack(max(0, now - _OVERDUE_MILLISECONDS)), limit=1))
 
 
-def _read_acts(after: int, tables: ReadTables, now: int) -> list[QuarantineAct]:
-    return read_acts(tables, after, _ROWS)
+def _read_audit_entries(after: int, tables: ReadTables, now: int) -> list[QuarantineAuditEntry]:
+    return read_audit_entries(tables, after, _ROWS)

@@ -30,7 +30,7 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store
-from raftcluster.mail.quarantine.machine import EXPIRIES, NAME, STATES, HeldMessage, read_acts, read_usage
+from raftcluster.mail.quarantine.machine import EXPIRIES, NAME, STATES, HeldMessage, read_audit_entries, read_usage
 from raftcluster.mail.quarantine.search.index_file import IndexEntry, IndexFile, remove_index, to_lines
 from raftcluster.mail.quarantine.search.matching import Terms, recipient_spellings, sender_spellings
 from raftcluster.mail.quarantine.search.reading import (
@@ -81,7 +81,7 @@ class _Changes(NamedTuple):
     """The newest ids with their packed states, newest first."""
     first_id: bytes
     first_expiry: tuple[int, bytes]
-    last_act: int
+    last_audit_number: int
     discarded: list[bytes]
 
 
@@ -107,7 +107,7 @@ class SearchIndex(Background):
         self._is_surveyed = False
         self._is_disk_full = False
         self._next_survey = 0.0
-        self._last_act = 0
+        self._last_audit_number = 0
         self._unread_stop = END
 
     def close(self) -> None:
@@ -210,12 +210,12 @@ class SearchIndex(Background):
         Return whether the index now has an entry for every record.
         """
         with self._changing:
-            changes = self._host.query(NAME, partial(_read_changes, self._last_act))
+            changes = self._host.query(NAME, partial(_read_changes, self._last_audit_number))
             file.change(changes.discarded)
             if older := file.older(changes.first_id, changes.first_expiry, STATE_ROWS):
                 rows = self._host.query(NAME, partial(_read_states_of, list(older)))  # An expiry can be extended.
                 _refresh_entries(file, older, {message_id: MessageState.of(row) for message_id, row in rows})
-            self._last_act = changes.last_act
+            self._last_audit_number = changes.last_audit_number
             self._compare(file, changes.newest, changes.newest[-1][0] if changes.newest else END, END)
             self.is_complete = file.usage == changes.usage
             return self.is_complete
@@ -326,9 +326,9 @@ def _read_states_of(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[
     return [(message_id, row) for message_id in ids if (row := tables.get(STATES, message_id)) is not None]
 
 
-def _read_changes(seen_act: int, tables: ReadTables, now: int) -> _Changes:
-    last_act = read_number(tables, trail.NEWEST)
-    acts = read_acts(tables, max(seen_act, last_act - _NEWEST_ROWS), _NEWEST_ROWS)
+def _read_changes(seen_audit_number: int, tables: ReadTables, now: int) -> _Changes:
+    last_audit_number = read_number(tables, trail.NEWEST)
+    entries = read_audit_entries(tables, max(seen_audit_number, last_audit_number - _NEWEST_ROWS), _NEWEST_ROWS)
     ids = [message_id for message_id, _ in tables.scan(STATES, limit=1)]
     expiries = [(NUMBER.unpack_from(key)[0], key[NUMBER.size :]) for key, _ in tables.scan(EXPIRIES, limit=1)]
     return _Changes(
@@ -336,6 +336,6 @@ def _read_changes(seen_act: int, tables: ReadTables, now: int) -> _Changes:
         newest=scan_back(tables, STATES, b"", END, _NEWEST_ROWS),
         first_id=ids[0] if ids else END,
         first_expiry=expiries[0] if expiries else (0, b""),
-        last_act=last_act,
-        discarded=[act.message for act in acts if act.message and tables.get(STATES, act.message) is None],
+        last_audit_number=last_audit_number,
+        discarded=[entry.message for entry in entries if entry.message and tables.get(STATES, entry.message) is None],
     )
