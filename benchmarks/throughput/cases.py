@@ -71,7 +71,7 @@ HEADINGS: Final = {
     "sustained": "A site that has moved in: cold and sustained",
 }
 """The heading of each group in a table. `./run bench all` measures these groups."""
-_WITH_TWIN: Final = (
+_WITH_BASELINE: Final = (
     *("serve-moved", "many-moved", "check-moved", "acheck-moved"),
     *("serve", "serve-random", "serve-delay", "many", "counter", "counter-1", "dict", "reads"),
 )
@@ -102,7 +102,7 @@ def _case(name: str, label: str, in_flight: int, *layouts: Layout, stored: str =
     return Case(name, label, in_flight, layouts, SECONDS, stored)
 
 
-def _twin(case: Case, baseline: Path | None, name: str = "") -> Case:
+def _on_baseline(case: Case, baseline: Path | None, name: str = "") -> Case:
     """Return the same case, run by the baseline. Its name is `base-` and `name`, or else the name of the case."""
     layouts = [partial(layout, python=baseline) for layout in case.layouts]
     return replace(case, name=BASE + (name or case.name), layouts=layouts)
@@ -239,11 +239,11 @@ def _others(baseline: Path | None) -> list[Case]:
     return [
         single,
         _case("serve-no-spf", "`serve` without SPF", 64, ServedWithoutSpf),
-        *(_twin(ours[name], baseline) for name in _WITH_TWIN),
-        _twin(_submit(1), baseline, "1"),
-        _twin(_submit(256), baseline, "256"),
+        *(_on_baseline(ours[name], baseline) for name in _WITH_BASELINE),
+        _on_baseline(_submit(1), baseline, "1"),
+        _on_baseline(_submit(256), baseline, "256"),
         _submit(1024),
-        _twin(_submit(1024), baseline, "1024"),
+        _on_baseline(_submit(1024), baseline, "1024"),
     ]
 
 
@@ -284,7 +284,7 @@ RATIOS: Final = (
     Ratio("serve-plain", "serve"),
     Ratio("many-defaults", "many-plain"),
     *(Ratio(store, "submit-256") for store in ("valkey", "redis", "postgres", "etcd")),
-    *(Ratio(name, BASE + name) for name in _WITH_TWIN),
+    *(Ratio(name, BASE + name) for name in _WITH_BASELINE),
     Ratio("serve-random", "base-serve-random", figure="p50_ms"),
     Ratio("serve-random", "base-serve-random", figure="p99_ms"),
     Ratio("submit-1", "base-1"),

@@ -331,7 +331,7 @@ def _is_abstract(found: dict[str, Definition], key: str) -> bool:
     return key in found and "abstractmethod" in found[key].decorators
 
 
-def twins(found: dict[str, Definition]) -> list[str]:
+def async_names(found: dict[str, Definition]) -> list[str]:
     return [key for key in found if key[0] == "a" and (key[1:] in found or f"__{key[1:]}__" in found)]
 
 
@@ -341,7 +341,7 @@ def undocumented() -> Iterator[str]:
         found = members(name)
         yield from [] if definition(name).doc else [name]
         plain = [key for key, each in found.items() if not (each.doc or each.is_field or key.startswith("_"))]
-        yield from (f"{name}.{key}" for key in plain if key not in twins(found))
+        yield from (f"{name}.{key}" for key in plain if key not in async_names(found))
 
 
 def unknown_arguments() -> Iterator[str]:
@@ -385,7 +385,7 @@ def _field(field: Definition) -> str:
 
 def _class(name: str, kind: Definition) -> Iterator[str]:
     found = members(name)
-    asynchronous = twins(found)
+    asynchronous = async_names(found)
     bases = [f"`{base.name}`" for base in kind.bases() if base.name in map(_last, names())]
     facts = [f"The class is derived from {' and '.join(bases)}."] if bases else []
     if (code := found.pop("code", None)) and isinstance(value := getattr(code.node, "value", None), ast.Constant):

@@ -25,7 +25,7 @@ from raftcluster.extension import Extension
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation.paths import FILES as UNIT_FILES_FOLDER
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.program import GivenExtensions
@@ -235,7 +235,7 @@ class Node(CoreNode):
         """
         return self._mail_extensions("mail report").report.article(since)
 
-    areport_article = twin(report_article)
+    areport_article = to_async(report_article)
 
     def _verification_steps(self, seconds: float) -> Iterator[str | VerificationReport]:
         steps = super()._verification_steps(seconds)

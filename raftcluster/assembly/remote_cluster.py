@@ -12,7 +12,7 @@ from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import to_names
 from raftcluster.internal.records import decoder
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 
 if TYPE_CHECKING:
     from raftcluster.membership.joining.join import Joined
@@ -45,7 +45,7 @@ class ClusterHost(ApiPart):
         state: HostState = self._client.call("cluster.state")
         return state
 
-    astate = twin(state)
+    astate = to_async(state)
 
     def invite(self, name: str, addresses: Sequence[str] = (), *, reason: str = "", author: str = "") -> str:
         """Open the cluster's port if it is closed, and return the invitation with which the host `name` joins.
@@ -59,7 +59,7 @@ class ClusterHost(ApiPart):
         host = f"[{invited['host']}]" if ":" in invited["host"] else invited["host"]
         return f"{host}:{invited['port']}/{invited['token']}"
 
-    ainvite = twin(invite)
+    ainvite = to_async(invite)
 
     def join(self, invitation: str, *, dry_run: bool = False, reason: str = "") -> Joined:
         """Move this standalone host into the cluster of an invitation, with its greylist and its held mail.
@@ -81,7 +81,7 @@ class ClusterHost(ApiPart):
         """
         return _joined(self._client.call("cluster.join", invitation=invitation, dry_run=dry_run, reason=reason))
 
-    ajoin = twin(join)
+    ajoin = to_async(join)
 
     def request_certificate(self, file: str | os.PathLike[str]) -> None:
         """Write this standalone host's request to `file`, for a join by files.
@@ -95,7 +95,7 @@ class ClusterHost(ApiPart):
         with refusals(Path(file)):
             Path(file).write_bytes(request)
 
-    arequest_certificate = twin(request_certificate)
+    arequest_certificate = to_async(request_certificate)
 
     def import_bundle(self, folder: str | os.PathLike[str]) -> Joined:
         """Import the certificates that a member has issued for this host's request, and join its cluster as by `join`.
@@ -111,7 +111,7 @@ class ClusterHost(ApiPart):
 
         return _joined(self._client.call("cluster.import_bundle", bundle=read_bundle(folder).message()))
 
-    aimport_bundle = twin(import_bundle)
+    aimport_bundle = to_async(import_bundle)
 
     def leave(self, confirm: str = "", *, reason: str = "", author: str = "") -> None:
         """Make this host standalone, in whichever state it is. It keeps its data.
@@ -135,7 +135,7 @@ class ClusterHost(ApiPart):
         """
         self._client.call("cluster.leave", confirm=confirm, reason=reason, author=author)
 
-    aleave = twin(leave)
+    aleave = to_async(leave)
 
     def dismantle(self, confirm: str, *, reason: str = "", author: str = "") -> None:
         """End the cluster, so that each member goes on alone with the data, and wait until this host does.
@@ -148,7 +148,7 @@ class ClusterHost(ApiPart):
         """
         self._client.call("cluster.dismantle", confirm=confirm, reason=reason, author=author)
 
-    adismantle = twin(dismantle)
+    adismantle = to_async(dismantle)
 
 
 def _joined(answer: Value) -> Joined:

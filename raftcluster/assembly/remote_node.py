@@ -25,7 +25,7 @@ from raftcluster.internal.plain_arguments import refuse_timedelta
 from raftcluster.internal.records import decoder
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.retries.request_ids import chosen_id
-from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
+from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, to_async
 from raftcluster.internal.waiting.leaders import LeaderCallback, LeaderThread
 from raftcluster.node import node_calls
 from raftcluster.node.interface import NodeInterface
@@ -256,7 +256,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         report: VerificationReport = decoder(kind)({name: fields[name] for name in fields.keys() - {"uninspected"}})
         return report
 
-    averify = twin(verify)
+    averify = to_async(verify)
 
     def backup(
         self,
@@ -280,7 +280,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
                 "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"
             ) from error
 
-    abackup = twin(backup)
+    abackup = to_async(backup)
 
     def logs(self, since: float | None = None, *, follow: bool = False) -> Iteration[Batch]:
         """Return the mail logs of all members, merged by time, as `Node.logs` does."""
@@ -452,7 +452,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
             self._config_callbacks.close()
         process_queue().flush()
 
-    aclose = twin(close)
+    aclose = to_async(close)
 
 
 def client_of(handle: RemoteNode) -> LastingClient | ControlClient:

@@ -43,7 +43,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.records import Decoder, decoder
 from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
-from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, to_async
 from raftcluster.internal.waiting.call_threads import in_thread
 
 type Api[**P, T] = Callable[Concatenate[Any, P], T]
@@ -173,7 +173,7 @@ class CallTable:
             return result_decoder(api)(to_result(listing(_client(self), call, by_name(arguments, more))))
 
         blocking = _like(api, method)
-        return blocking, twin(blocking)
+        return blocking, to_async(blocking)
 
     def stream[**P, T](
         self, name: str, api: Api[P, Iterator[T]], run: Run | None = None, **fields: Unpack[CallFields]

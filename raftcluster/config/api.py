@@ -66,7 +66,7 @@ from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting import steps
-from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, to_async
 from raftcluster.machine import ReadTables
 
 
@@ -119,7 +119,7 @@ class Config(ConfigInterface):
             self.transact, conditions, [["set", key, value]], reason=reason, author=author, deadline=deadline
         )
 
-    aset = twin(set)  # noqa: A003
+    aset = to_async(set)  # noqa: A003
 
     @draws_one_id
     @steps.stepwise
@@ -139,7 +139,7 @@ class Config(ConfigInterface):
             self.transact, conditions, [["delete", key]], reason=reason, author=author, deadline=deadline
         )
 
-    adelete = twin(delete)
+    adelete = to_async(delete)
 
     @draws_one_id
     @steps.stepwise
@@ -183,7 +183,7 @@ class Config(ConfigInterface):
                 if error.code != BlobMissing.code:
                     raise by_code(error, KINDS) from error
 
-    atransact = twin(transact)
+    atransact = to_async(transact)
 
     async def _check_types(self, changes: Sequence[Sequence[Value]], end: float) -> None:
         """Raise `InvalidValue` unless the cluster's schemas and this process's types accept the changes."""
@@ -234,13 +234,13 @@ class Config(ConfigInterface):
         except Rejected as error:
             raise by_code(error, KINDS) from error
 
-    aregister = twin(register)
+    aregister = to_async(register)
 
     def unregister(self, prefix: str, *, deadline: float = 10.0) -> int:
         check_deadline(deadline)
         return unregister_schema(self._host, prefix, deadline)
 
-    aunregister = twin(unregister)
+    aunregister = to_async(unregister)
 
     @overload
     def load[Model](
@@ -255,7 +255,7 @@ class Config(ConfigInterface):
     ) -> Any:
         return self._typed.load(prefix, model, node, consistency, core_limits.CALL_SECONDS)
 
-    aload = cast(AsyncLoad, twin(load))
+    aload = cast(AsyncLoad, to_async(load))
 
     def schemas(self, *, consistency: Consistency = "local") -> list[Schema]:
         def read(after: str, consistency: Consistency) -> list[Schema]:
@@ -266,7 +266,7 @@ class Config(ConfigInterface):
             stored += page
         return [each._replace(version=version_of(each)) for each in stored]
 
-    aschemas = twin(schemas)
+    aschemas = to_async(schemas)
 
     def apply(
         self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False
@@ -299,7 +299,7 @@ class Config(ConfigInterface):
         members = self._backend.members()
         return [each for each in found if each.node_id in members]
 
-    areports = twin(reports)
+    areports = to_async(reports)
 
     def _versions(self, key: str) -> list[Version]:
         return [Version(each.revision, each.number, each.value, each.deleted) for each in self.history(key)]
@@ -310,12 +310,12 @@ class Config(ConfigInterface):
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
         return self._backend.history_of(prefix).log(limit, before)
 
-    alog = twin(log)
+    alog = to_async(log)
 
     def verify(self) -> Proof:
         return history.verify(self._host)
 
-    averify = twin(verify)
+    averify = to_async(verify)
 
     def revision_at(self, moment: float) -> int:
         if not 0 <= moment < core_limits.TIME_MS / 1000:
@@ -323,17 +323,17 @@ class Config(ConfigInterface):
         time_ms = math.floor(moment * 1000)
         return self._host.query(NAME, lambda tables, _: read_revision_at(tables, time_ms))
 
-    arevision_at = twin(revision_at)
+    arevision_at = to_async(revision_at)
 
     def at(self, revision: int, prefix: str = "") -> dict[str, ConfigVersion]:
         return self._backend.history_of(prefix).at(revision)
 
-    aat = twin(at)
+    aat = to_async(at)
 
     def diff(self, first: int, second: int | None = None, prefix: str = "") -> list[Difference]:
         return self._backend.history_of(prefix).diff(first, second)
 
-    adiff = twin(diff)
+    adiff = to_async(diff)
 
     @draws_one_id
     def rollback(
@@ -350,7 +350,7 @@ class Config(ConfigInterface):
             self._backend.named_by(prefix, found), self.transact, reason=reason, author=author, deadline=deadline
         )
 
-    arollback = twin(rollback)
+    arollback = to_async(rollback)
 
     def get(self, key: str, default: Value = None, *, consistency: Consistency = "local") -> Value:
         if is_local(key):
@@ -358,7 +358,7 @@ class Config(ConfigInterface):
         entry = self.effective(key, consistency=consistency)
         return default if entry is None else entry.value
 
-    aget = twin(get)
+    aget = to_async(get)
 
     def effective(
         self, key: str, node: str | None = None, *, consistency: Consistency = "local"
@@ -371,13 +371,13 @@ class Config(ConfigInterface):
 
         return self._host.query(NAME, read, consistency=consistency)
 
-    aeffective = twin(effective)
+    aeffective = to_async(effective)
 
     def entry(self, key: str, *, consistency: Consistency = "local") -> ConfigVersion | None:
         check_key(key)
         return self._host.query(NAME, lambda tables, _: read_entry(tables, key), consistency=consistency)
 
-    aentry = twin(entry)
+    aentry = to_async(entry)
 
     def history(
         self, key: str, limit: int = core_limits.HISTORY_REVISIONS, *, consistency: Consistency = "local"
@@ -387,12 +387,12 @@ class Config(ConfigInterface):
         found = self._host.query(NAME, lambda tables, _: read_history(tables, key, limit), consistency=consistency)
         return [each.unpack() for each in found]
 
-    ahistory = twin(history)
+    ahistory = to_async(history)
 
     def keys(self, prefix: str = "", *, consistency: Consistency = "local") -> list[str]:
         return [key for page in self._backend.key_pages(prefix, consistency) for key in page]
 
-    akeys = twin(keys)
+    akeys = to_async(keys)
 
     def revision(self, *, consistency: Consistency = "local") -> int:
         return self._host.query(NAME, lambda tables, _: read_revision(tables), consistency=consistency)

@@ -75,7 +75,7 @@ log = get_logger("raftcluster.config")
 
 
 class AsyncLoad(Protocol):
-    """The overloads of `aload`, which `twin` cannot pass on to type checkers."""
+    """The overloads of `aload`, which `to_async` cannot pass on to type checkers."""
 
     @overload
     async def __call__[Model](

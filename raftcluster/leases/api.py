@@ -11,7 +11,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
 from raftcluster.internal.plain_arguments import plain_argument, plain_arguments, refuse_timedelta
 from raftcluster.internal.system import forks
-from raftcluster.internal.waiting.aio import Followers, twin
+from raftcluster.internal.waiting.aio import Followers, to_async
 from raftcluster.internal.waiting.lines import Lines
 from raftcluster.leases.holder import Lease, OnLost
 from raftcluster.leases.machine import NAME, Tenure, check_name, check_times, read_leases
@@ -131,7 +131,7 @@ class Leases:
             if len(page) < limits.SCAN_ROWS:
                 return [each for each in found if time < each.ends]
 
-    alist = twin(list)  # noqa: A003
+    alist = to_async(list)  # noqa: A003
 
 
 def _read_page(tables: ReadTables, now: int, after: str) -> tuple[list[Tenure], int]:

@@ -23,7 +23,7 @@ from raftcluster.internal.machines.scoped_tables import run_scoped
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.request_ids import chosen_id, draws_one_id, request_id
-from raftcluster.internal.waiting.aio import Followers, twin
+from raftcluster.internal.waiting.aio import Followers, to_async
 from raftcluster.internal.waiting.leaders import LeaderCallback, Leaders, LeaderThread
 from raftcluster.machine import ReadTables
 from raftcluster.node.interface import NodeInterface
@@ -122,7 +122,7 @@ class CoreNodeApi(NodeInterface, Closing):
     def wait_ready(self, seconds: float) -> None:
         self._readiness.wait(seconds)
 
-    await_ready = twin(wait_ready)
+    await_ready = to_async(wait_ready)
 
     def give_up_vote(self) -> bool:
         """Prepare to close one of two voters, so that the other one can continue alone.
@@ -136,7 +136,7 @@ class CoreNodeApi(NodeInterface, Closing):
         """
         return self._own_vote.give_up()
 
-    agive_up_vote = twin(give_up_vote)
+    agive_up_vote = to_async(give_up_vote)
 
     @property
     def id(self) -> str:
@@ -321,25 +321,25 @@ class CoreNodeApi(NodeInterface, Closing):
     def status(self) -> NodeStatus:
         return self._status_reader.read()
 
-    astatus = twin(status)
-    atransfer = twin(transfer)
+    astatus = to_async(status)
+    atransfer = to_async(transfer)
 
     def overview(self) -> ClusterOverview:
         return self._overview.read()
 
-    aoverview = twin(overview)
+    aoverview = to_async(overview)
 
     # ---- Audit and verification
 
     def audit(self, limit: int = 100) -> list[Audited]:
         return read_audit(self._runtime, self._audit_trails, to_count(limit, "limit"))
 
-    aaudit = twin(audit)
+    aaudit = to_async(audit)
 
     def events(self) -> list[dict[str, Any]]:
         return list(self._read_events())
 
-    aevents = twin(events)
+    aevents = to_async(events)
 
     def verify(
         self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None
@@ -366,7 +366,7 @@ class CoreNodeApi(NodeInterface, Closing):
             progress(step)
         raise AssertionError("the last step is a report")
 
-    averify = twin(verify)
+    averify = to_async(verify)
 
     def _verification_steps(self, seconds: float) -> Iterator[str | VerificationReport]:
         """Run the verification of `verify`, step by step.
@@ -415,7 +415,7 @@ class CoreNodeApi(NodeInterface, Closing):
         content = self._backup_content(consistency=consistency, deadline=deadline, with_mail=with_mail)
         return self._save_backup(path, content, progress)
 
-    abackup = twin(backup)
+    abackup = to_async(backup)
 
     # ---- Destroying the cluster
 
@@ -439,7 +439,7 @@ class CoreNodeApi(NodeInterface, Closing):
             author=author,
         )
 
-    adestroy = twin(destroy)
+    adestroy = to_async(destroy)
 
 
 def read_audit(host: Host, trails: Iterable[AuditTrail], limit: int) -> list[Audited]:

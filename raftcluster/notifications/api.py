@@ -15,7 +15,7 @@ from raftcluster.internal.machines.machine_parts import milliseconds
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting import steps
-from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, Iteration, twin
+from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, Iteration, to_async
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.waiting.late_start import LateStartCursor
 from raftcluster.machine import ReadTables
@@ -90,7 +90,7 @@ class Notifications(NotificationsInterface):
         position, *_ = await steps.propose(self._host, NAME, ["publish", *fields], deadline=deadline)
         return int(position)
 
-    apublish = twin(publish)
+    apublish = to_async(publish)
 
     @draws_one_id
     @steps.stepwise
@@ -100,7 +100,7 @@ class Notifications(NotificationsInterface):
         is_first, *_ = await steps.propose(self._host, NAME, command, deadline=deadline)
         return bool(is_first)
 
-    aacknowledge = twin(acknowledge)
+    aacknowledge = to_async(acknowledge)
 
     def list(
         self, *, after: int = 0, acknowledged: bool = False, consistency: Consistency = "linearizable"
@@ -115,7 +115,7 @@ class Notifications(NotificationsInterface):
             after = page.reached
             consistency = "local"  # This state is no older than that of the first page.
 
-    alist = twin(list)  # noqa: A003
+    alist = to_async(list)  # noqa: A003
 
     def subscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
@@ -170,7 +170,7 @@ class Notifications(NotificationsInterface):
         check_position(position)
         await steps.propose(self._host, NAME, ["advance", consumer, position])
 
-    aadvance = twin(advance)
+    aadvance = to_async(advance)
 
     @draws_one_id
     @steps.stepwise
@@ -179,7 +179,7 @@ class Notifications(NotificationsInterface):
         check_position(position)
         await steps.propose(self._host, NAME, ["seek", consumer, position])
 
-    aseek = twin(seek)
+    aseek = to_async(seek)
 
     @draws_one_id
     @steps.stepwise
@@ -187,12 +187,12 @@ class Notifications(NotificationsInterface):
         check_consumer(consumer)
         return bool(await steps.propose(self._host, NAME, ["forget", consumer]))
 
-    aforget = twin(forget)
+    aforget = to_async(forget)
 
     def last(self, *, consistency: Consistency = "local") -> int:
         return self._host.query(NAME, lambda tables, _: read_last(tables), consistency=consistency)
 
-    alast = twin(last)
+    alast = to_async(last)
 
     def _cursor(self, consumer: str | None, since: int | None, batch: int) -> Cursor[Notification]:
         if batch < 1:

@@ -32,10 +32,10 @@ The package is built on `StateMachine`. To find your way around, follow one call
 A `batch` holds many calls of one command. `batch_sender` sends them in parts, each as one `batch_command`.
 
 `succession` rejects a new version of a class that would lose data, using `type_changes` and `defaults`. `upkeep` does a
-node's background work. `watch` provides the iterators over changes, which read from a `change_cursor`, and `twins`
-provides the asyncio method names. The ready-made objects are in `containers`, `queue` and `rate_limit`, and `naming`
-creates several objects from one class. `text_enums` makes the commands that release 0.2 stored give the same results
-as they did then.
+node's background work. `watch` provides the iterators over changes, which read from a `change_cursor`, and
+`async_methods` provides the asyncio method names. The ready-made objects are in `containers`, `queue` and `rate_limit`,
+and `naming` creates several objects from one class. `text_enums` makes the commands that release 0.2 stored give the
+same results as they did then.
 """
 
 from typing import TYPE_CHECKING

@@ -23,7 +23,7 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.confinement import run_read
 from raftcluster.internal.machines.row_index import row_index
 from raftcluster.internal.machines.row_meter import run_metered
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.machine import ReadTables
 from raftcluster.objects.expiries import ExpiryIndex
 from raftcluster.objects.row_format import ROWS
@@ -91,7 +91,7 @@ class BoundedReads:
         finally:
             self._turn.release()
 
-    _afinish = twin(_finish)
+    _afinish = to_async(_finish)
 
 
 def _attempt(read: Read, calling_thread: int, tables: ReadTables, now: int) -> Value:

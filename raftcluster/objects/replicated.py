@@ -13,6 +13,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.machines.call_columns import CallColumns
 from raftcluster.machine import Tables
+from raftcluster.objects.async_methods import async_method, async_names
 from raftcluster.objects.context import Context
 from raftcluster.objects.decorator_order import refuse_hidden_methods
 from raftcluster.objects.definition import Apply, Definition
@@ -21,7 +22,6 @@ from raftcluster.objects.random_numbers import Random
 from raftcluster.objects.row_format import TABLES
 from raftcluster.objects.rows import inspect_row
 from raftcluster.objects.table_type import Upgrades
-from raftcluster.objects.twins import twin_names, twin_of
 
 
 class _LateDefinition:
@@ -151,8 +151,8 @@ class Replicated:
         return f"<{type(self).__name__} {self.name!r} version {self.schema}{role}>"
 
     def __dir__(self) -> Iterable[str]:
-        twins = twin_names(type(self)) if isinstance(vars(self).get("_context"), Handle) else []
-        return {*super().__dir__(), *twins}
+        async_versions = async_names(type(self)) if isinstance(vars(self).get("_context"), Handle) else []
+        return {*super().__dir__(), *async_versions}
 
     @property
     def now(self) -> float:
@@ -190,7 +190,7 @@ class Replicated:
 
         def __getattr__(self, name: str) -> Any:
             if isinstance(self.__dict__.get("_context"), Handle) and not hasattr(type(self), name):
-                return twin_of(self, name)
+                return async_method(self, name)
             # Raise the usual error. A command's error is replicated, and a property may have its own.
             return object.__getattribute__(self, name)
 

@@ -1,4 +1,4 @@
-"""Exact timing between real hosts: `./run chaos --matrix`, the twin of tests/simulation/test_timing.py.
+"""Exact timing between real hosts: `./run chaos --matrix`, the counterpart of tests/simulation/test_timing.py.
 
 A triplet that one node saw first must be deferred at every node a second before its wait is over, and pass a second
 after. This is checked for all pairs of nodes at once, while one of these happens to the leader at one of three moments:

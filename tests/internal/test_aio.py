@@ -13,7 +13,7 @@ from raftcluster import Node
 from raftcluster.config.api import Config
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.errors import Rejected
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.leases.api import Leases
 from raftcluster.leases.holder import Lease
 from raftcluster.mail.greylist.api import Greylist
@@ -68,10 +68,10 @@ def methods(api: type) -> dict[str, Any]:
 @pytest.mark.parametrize("api", SYNC_ONLY, ids=lambda api: api.__name__)
 def test_every_blocking_method_has_an_async_version_with_the_same_signature(api: type) -> None:
     found = methods(api)
-    twins = {name: KEYWORDS.get(name, f"a{name}") for name in found}
-    missing = {name for name, other in twins.items() if other not in found} - set(twins.values())
+    async_names = {name: KEYWORDS.get(name, f"a{name}") for name in found}
+    missing = {name for name, other in async_names.items() if other not in found} - set(async_names.values())
     assert missing == set(SYNC_ONLY[api]), "of the others it is known why"
-    for name, other in twins.items():
+    for name, other in async_names.items():
         if other in found:
             assert inspect.iscoroutinefunction(found[other]) or other in ("awatch", "asubscribe"), other
             one, two = inspect.signature(found[name]).parameters, inspect.signature(found[other]).parameters
@@ -111,7 +111,7 @@ def test_async_wrapper_gets_its_own_name_and_docstring() -> None:
             """Do it."""
             return number + 1
 
-        aact = twin(act)
+        aact = to_async(act)
 
     assert asyncio.run(Api().aact(1)) == 2
     assert (Api.aact.__name__, Api.aact.__doc__) == ("aact", "The asyncio version of `act`.")

@@ -80,9 +80,9 @@ async def outcome_of(step: Step, parts: Any, *, is_awaited: bool) -> Any:
     if step.path.startswith("greylist.check"):
         wait_for_next_millisecond(parts.greylist)
     method = step.method(parts)
-    twin = step.method(parts, "a") if is_awaited else None
+    async_method = step.method(parts, "a") if is_awaited else None
     try:
-        result = method(**step.arguments) if twin is None else await twin(**step.arguments)
+        result = method(**step.arguments) if async_method is None else await async_method(**step.arguments)
     except RaftclusterError as error:
         return type(error), error.code, comparable(str(error))
     except Exception as error:

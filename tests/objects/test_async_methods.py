@@ -50,8 +50,8 @@ def test_every_built_in_collection_method_has_an_async_variant(kind):
 
 def test_async_table_reads_have_the_same_parameters_as_sync_reads():
     for name in ("get", "expires", "items", "keys", "values", "watch"):
-        one, twin = (inspect.signature(getattr(BoundTable, each)).parameters for each in (name, f"a{name}"))
-        assert one == twin
+        one, other = (inspect.signature(getattr(BoundTable, each)).parameters for each in (name, f"a{name}"))
+        assert one == other
 
 
 def test_async_dict_methods_read_write_and_iterate():

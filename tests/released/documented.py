@@ -36,8 +36,8 @@ def undocumented_additions(released: Surface, present: Surface) -> Iterator[str]
             bases = (present.get(owner) or {}).get("bases", ())
             is_inherited = any(f"raftcluster.{base}.{member}" in released for base in bases)
             is_inherited |= owner.startswith("raftcluster.objects.") and _is_documented(f"objects.Replicated.{member}")
-            is_twin = member.startswith("a") and _is_documented(f"{owner}.{member[1:]}")
-            if not (is_inherited or is_twin or _is_documented(name)):
+            is_async_version = member.startswith("a") and _is_documented(f"{owner}.{member[1:]}")
+            if not (is_inherited or is_async_version or _is_documented(name)):
                 yield name
         fields = set((about or {}).get("members", ())) - set((released.get(name) or {}).get("members", ()))
         yield from (f"{name}.{field}" for field in sorted(fields) if not _is_in_manual(field))

@@ -173,7 +173,7 @@ def draws_one_id[F: Callable[..., Any]](method: F, api: Callable[..., Any] | Non
             return await method(*arguments, **named)
 
     marked: Any = awaited if inspect.iscoroutinefunction(method) else blocking
-    marked.__kwdefaults__ = method.__kwdefaults__  # Async twins and clients read the default deadline from it.
+    marked.__kwdefaults__ = method.__kwdefaults__  # Async versions and clients read the default deadline from it.
     vars(marked)["_draws_id"] = True
     return cast(F, marked)
 

@@ -1,8 +1,8 @@
 """Calls that are written once, as a coroutine, and run either on the caller's thread or in its event loop.
 
 A thread for each waiting call would limit how many changes share a commit, and costs more than a small change itself.
-Such a change is therefore an `async def` under `@stepwise`, which makes it an ordinary blocking method. `aio.twin` and
-the node's sockets await its steps instead, if the arguments are small.
+Such a change is therefore an `async def` under `@stepwise`, which makes it an ordinary blocking method. `aio.to_async`
+and the node's sockets await its steps instead, if the arguments are small.
 
 The steps await nothing but the functions of this module, and must not block otherwise. A branch that may take long
 calls `need_thread` first.

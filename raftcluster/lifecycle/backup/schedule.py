@@ -31,7 +31,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_queued_logger
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.lifecycle.backup.file import save, summarize
 from raftcluster.lifecycle.backup.interface import DAY, ScheduledBackupsInterface
 from raftcluster.storage.directory import sync_directory
@@ -295,9 +295,9 @@ class ScheduledBackups(ScheduledBackupsInterface):
     def status(self) -> dict[str, Value]:
         return self._backend.status()
 
-    aschedule = twin(schedule)
-    acancel = twin(cancel)
-    astatus = twin(status)
+    aschedule = to_async(schedule)
+    acancel = to_async(cancel)
+    astatus = to_async(status)
 
     def close(self) -> None:
         """Abort any backup in progress, and stop the thread."""

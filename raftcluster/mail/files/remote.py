@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.files import content, limits
 from raftcluster.mail.files.interface import SharedFilesInterface
 
@@ -61,4 +61,4 @@ class RemoteFiles(ApiPart):
         """Like `get`, but return the `text` instead of the compressed `value`."""
         return content.with_text(name, self.get(name, node=node, revision=revision)._asdict())
 
-    aread = twin(read)
+    aread = to_async(read)

@@ -9,7 +9,7 @@ from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, declared_by
 from raftcluster.calls.remote_stream import RemoteIteration
 from raftcluster.codec import Value
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.maillog.interface import MailLogInterface
 from raftcluster.mail.text import cut
 
@@ -36,7 +36,7 @@ class RemoteMailLog(ApiPart):
     def write(self, entry: dict[str, Value]) -> None:
         self._send({name: cut(value) for name, value in entry.items()})
 
-    awrite = twin(write)
+    awrite = to_async(write)
 
     def read(self, since: float = 0.0) -> Iterator[MailLogEntry]:
         """Yield the node's own entries, oldest first, as `MailLog.read` does."""

@@ -17,7 +17,7 @@ from raftcluster.codec import Value
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.interface import QuarantineInterface
 from raftcluster.mail.quarantine.limits import QUARANTINE_HOLD_SECONDS
@@ -144,7 +144,7 @@ class RemoteQuarantine(ApiPart):
     def hold(self, arguments: dict[str, Any]) -> str:
         return send_to_hold(self._client, **{**(QuarantineInterface.hold.__kwdefaults__ or {}), **arguments})
 
-    ahold = twin(hold)
+    ahold = to_async(hold)
 
     list, alist = CALLS.call("quarantine.list", QuarantineInterface.list, right="change")
     search, asearch = CALLS.call("quarantine.search", QuarantineInterface.search, right="change")

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.preparation import Preparation
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.greylist.lists import file_import
 from raftcluster.mail.greylist.lists.interface import FileStoreInterface, GreylistListsInterface
 
@@ -47,9 +47,9 @@ class RemoteLists(ApiPart):
     revision, arevision = CALLS.call("greylist.lists.revision", GreylistListsInterface.revision, right="change")
     files, afiles = CALLS.call("greylist.lists.files", GreylistListsInterface.files, right="change")
     load = file_import.load
-    aload = twin(file_import.load)
+    aload = to_async(file_import.load)
     drop = file_import.drop
-    adrop = twin(file_import.drop)
+    adrop = to_async(file_import.drop)
 
     @property
     def _backend(self) -> RemoteFileStore:

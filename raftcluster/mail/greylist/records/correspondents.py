@@ -18,7 +18,7 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting import steps
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_brackets, without_srs
 from raftcluster.mail.greylist.interface import CorrespondentsInterface, Outgoing
 from raftcluster.mail.greylist.machine.machine import NAME
@@ -71,7 +71,7 @@ class Correspondents(CorrespondentsInterface):
         batches = (rows[at : at + BATCH_ROWS] for at in range(0, len(rows), BATCH_ROWS))
         return sum([(await steps.propose(self._host, NAME, ["merge", batch]))[0] for batch in batches])
 
-    aadd = twin(add)
+    aadd = to_async(add)
 
     def submit(self, sender: str | bytes, recipient: str | bytes) -> None:
         """Like `add` for a single mail, but without waiting for the cluster.
@@ -109,7 +109,7 @@ class Correspondents(CorrespondentsInterface):
         """
         return sum(map(self.add, read_outgoing(postfix_log)))
 
-    aload = twin(load)
+    aload = to_async(load)
 
     def _rows(self, mails: Outgoing, privacy: bool) -> list[Value]:
         record = Record(_LATEST, _LATEST, _LATEST, True, ((node_label(self._host.id), 0, 0),), b"")

@@ -13,7 +13,7 @@ from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.retries.request_ids import draws_one_id
-from raftcluster.internal.waiting.aio import twin
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.greylist.machine.record import HEAD, NODE
 from raftcluster.mail.greylist.records.interface import RecordRowsInterface, RecordsInterface
 from raftcluster.mail.greylist.records.record_file import Format, exported, loaded, shown
@@ -103,7 +103,7 @@ class RemoteRecords(ApiPart):
         """Read an export file in this process and import its records, as `Records.load` does."""
         return loaded(path, self._backend.header(), self._backend.put, author, reason, strict, progress)
 
-    aload = twin(load)
+    aload = to_async(load)
 
     @property
     def _backend(self) -> RemoteRecordRows:

@@ -1,4 +1,4 @@
-"""Asyncio versions ("twins") of methods. As everywhere in the library, they are named with the prefix `a`."""
+"""Asyncio versions of methods. As everywhere in the library, they are named with the prefix `a`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any, NoReturn
 from raftcluster.objects.methods import Method
 
 
-def twin_of(handle: object, name: str) -> Any:
-    """Return the asyncio twin `name` of one of the handle's commands or reads, or raise `AttributeError`."""
+def async_method(handle: object, name: str) -> Any:
+    """Return the asyncio version `name` of one of the handle's commands or reads, or raise `AttributeError`."""
     kind = type(handle)
     text = f"{kind.__name__!r} object has no attribute {name!r}"
     found = getattr(kind, name[1:], None) if name.startswith("a") else None
@@ -20,13 +20,13 @@ def twin_of(handle: object, name: str) -> Any:
     raise AttributeError(text, name=name, obj=handle)
 
 
-def twin_names(kind: type) -> list[str]:
-    """Return the names of the twins of a class's public commands and reads."""
+def async_names(kind: type) -> list[str]:
+    """Return the names of the asyncio versions of a class's public commands and reads."""
     return [f"a{name}" for name in dir(kind) if name[0] != "_" and isinstance(getattr(kind, name, None), Method)]
 
 
-def has_twin[F: Callable[..., Any]](method: F) -> F:
-    """Mark a plain method as having an asyncio twin, so that a mistaken `acall` raises an error naming the twin."""
+def has_async_version[F: Callable[..., Any]](method: F) -> F:
+    """Mark a plain method as having an asyncio version, so that a mistaken `acall` raises an error that names it."""
     name = method.__name__
 
     def acall(*_: object, **__: object) -> NoReturn:
