@@ -27,15 +27,15 @@ _PIN: Final = ".pin"
 
 def split_pin(commands: Sequence[Value]) -> tuple[Value, list[Value]]:
     """Return the pin for the `PinnedCommand`s among `commands`, and all commands as plain values."""
-    places = []
+    substitutions = []
     plain = []
     for position, command in enumerate(commands, start=1):
         if type(command) is PinnedCommand:
-            places.append([position, command.schema, command.substitute])
+            substitutions.append([position, command.schema, command.substitute])
             plain.append(command.command)
         else:
             plain.append(command)
-    return [_PIN, places], plain
+    return [_PIN, substitutions], plain
 
 
 def use_substitutes(operation: Operation, running_schema: int) -> None:
@@ -44,9 +44,9 @@ def use_substitutes(operation: Operation, running_schema: int) -> None:
     `operation` is modified in place. A malformed pin has no effect.
     """
     match operation.commands:
-        case list([[verb, list(places)], *_]) as commands if verb == _PIN:
-            for place in places:
-                match place:
+        case list([[verb, list(substitutions)], *_]) as commands if verb == _PIN:
+            for substitution in substitutions:
+                match substitution:
                     case [int(position), schema, substitute] if 0 < position < len(commands):
                         if schema != running_schema:
                             commands[position] = substitute

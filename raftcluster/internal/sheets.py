@@ -73,26 +73,26 @@ class Sheet:
             is_comment = cells[0].startswith("#") and cells[0] != "#"  # That is the title of the rows' numbers.
             if not self.header_line:
                 self._separator = separator
-            places = _find_columns(cells, known_titles)
-            may_be_header = not is_comment and all(each in places for each in required)
+            indexes = _find_columns(cells, known_titles)
+            may_be_header = not is_comment and all(each in indexes for each in required)
             # A further title, such as `Tel.No`, may look like data.
-            is_header = may_be_header and len(places) > 1 and not self.header_line
+            is_header = may_be_header and len(indexes) > 1 and not self.header_line
             unknown = [each for each in cells if each and _normal(each) not in known]
             if not (is_comment or is_header) and is_data(unknown):
                 break
             # A title may be a known word too, but has fewer cells than the header.
-            rank = (len(places), sum(map(bool, cells)))
+            rank = (len(indexes), sum(map(bool, cells)))
             if may_be_header and rank > best:
                 best = rank
                 self.header_line, self.titles, self._separator = number, cells, separator
             if len(self.top) == TITLE_LINES:
                 break
         self.columns = [""] * len(self.titles)
-        for column, (place, *others) in _find_columns(self.titles, known_titles).items():
+        for column, (index, *others) in _find_columns(self.titles, known_titles).items():
             if others:
-                problem = f"both {self.titles[place]!r} and {self.titles[others[0]]!r} may be the column {column}"
+                problem = f"both {self.titles[index]!r} and {self.titles[others[0]]!r} may be the column {column}"
                 raise self.error(self.header_line, problem, f"give the title {column} to one of them")
-            self.columns[place] = column
+            self.columns[index] = column
 
     @property
     def ignored_titles(self) -> list[str]:
@@ -154,8 +154,8 @@ def _find_columns(cells: list[str], known_titles: Mapping[str, str]) -> dict[str
     found: dict[str, list[int]] = {}
     for column, known in known_titles.items():
         for equals in known.split():
-            if places := [place for place, title in enumerate(titles) if title in equals.split("|")]:
-                found.setdefault(column, places)
+            if indexes := [index for index, title in enumerate(titles) if title in equals.split("|")]:
+                found.setdefault(column, indexes)
     return found
 
 

@@ -35,16 +35,16 @@ class _WaitingCall:
 
 
 class CallQueue:
-    """Runs up to `places` calls concurrently, and queues the rest.
+    """Runs up to `slots` calls concurrently, and queues the rest.
 
     Connections are served round-robin, so that a flood on one does not hold up the others. A client that is not reading
     its answers is skipped, so that its answers cannot pile up.
     """
 
-    def __init__(self, places: int, what: str) -> None:
+    def __init__(self, slots: int, what: str) -> None:
         """Create an empty queue. `what` describes its calls in error messages."""
         self.running = 0
-        self._slots = places
+        self._slots = slots
         self._what = what
         self._loop = asyncio.get_running_loop()
         # Each connection's queued calls, by call number. The first connection is served next.

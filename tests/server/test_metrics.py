@@ -110,7 +110,7 @@ def test_greylist_latency_is_recorded_once_per_mail(cluster: Cluster, is_worker:
     answers += greylist.check_many([mail] * 3, deadline=30)
     answers += asyncio.run(greylist.acheck_many([mail] * 3, deadline=30))
     greylist.submit(lambda verdict, error: answers.append(verdict), **fields, deadline=30)
-    greylist.submit_many(lambda places, verdicts: answers.extend(verdicts), [mail] * 3, deadline=30)
+    greylist.submit_many(lambda indexes, verdicts: answers.extend(verdicts), [mail] * 3, deadline=30)
 
     eventually(lambda: len(answers) == 12)
     assert value(registry, "greylist_check_duration_seconds_count") == before + 12

@@ -100,16 +100,16 @@ def in_thread(worker, stack):
 
 @pytest.fixture
 def answered(monkeypatch):
-    """The places of the mails whose answers have reached a worker."""
-    places = []
+    """The indexes of the mails whose answers have reached a worker."""
+    indexes = []
     put = PendingList.put
 
     def put_and_note(pending, answer):
         put(pending, answer)
-        places.extend(answer.places)
+        indexes.extend(answer.indexes)
 
     monkeypatch.setattr(PendingList, "put", put_and_note)
-    return places
+    return indexes
 
 
 def mails(count):

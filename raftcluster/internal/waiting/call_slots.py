@@ -27,8 +27,8 @@ CALLS_AT_ONCE: Final = 24
 class SlotQueue:
     """A semaphore that limits concurrent calls of one kind. Only its event loop may use it."""
 
-    def __init__(self, places: int) -> None:
-        self._free = places
+    def __init__(self, slots: int) -> None:
+        self._free = slots
         # Each future resolves to True when it gets a slot, or False when it times out.
         self._waiting: deque[asyncio.Future[bool]] = deque()
         # Monotonic time when a call last got an answer.
@@ -92,14 +92,14 @@ class SlotQueue:
 class CallSlots:
     """The `SlotQueue` for each event loop and kind of call. Calls of one kind never wait for those of another."""
 
-    def __init__(self, places: int = CALLS_AT_ONCE) -> None:
-        self._places = places
+    def __init__(self, slots: int = CALLS_AT_ONCE) -> None:
+        self._slots = slots
         self._queues: WeakValueDictionary[object, SlotQueue] = WeakValueDictionary()
 
     def of_kind(self, kind: Hashable) -> SlotQueue:
         """Return the running loop's slots for this kind of call."""
         key = (asyncio.get_running_loop(), kind)
-        return self._queues.get(key) or self._queues.setdefault(key, SlotQueue(self._places))
+        return self._queues.get(key) or self._queues.setdefault(key, SlotQueue(self._slots))
 
     @asynccontextmanager
     async def take(self, *, is_local: bool, deadline: float) -> AsyncIterator[float]:

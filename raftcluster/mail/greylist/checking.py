@@ -310,7 +310,7 @@ class GreylistChecks:
         An invalid mail does not keep the others from being checked, and one that waits for DNS does not delay them.
 
         Args:
-            callback: Called as `callback(places, answers)` until each mail has had exactly one answer. `places` are
+            callback: Called as `callback(indexes, answers)` until each mail has had exactly one answer. `indexes` are
                 indexes into `mails`. Each answer is a verdict, or the error that `check` would raise. The callback runs
                 on any thread, possibly before `submit_many` returns, and must not block.
             mails: The mails to check. In a worker, each counts toward the limit of `limits.WORKER_PENDING` calls.
@@ -324,7 +324,7 @@ class GreylistChecks:
         self._checker.submit(callback, to_mails(mails), deadline, "each", API)
 
 
-def answer_single(callback: OnVerdict, places: Sequence[int], answers: Sequence[Answer]) -> None:
+def answer_single(callback: OnVerdict, indexes: Sequence[int], answers: Sequence[Answer]) -> None:
     """Pass the answer for a list of one to the callback of `submit`."""
     answer = answers[0]
     if isinstance(answer, RaftclusterError):

@@ -187,13 +187,13 @@ class WorkerChecker(Checker):
         def start(sheet: AnswerSheet, release: Release) -> None:
             answered = released = 0
 
-            def on_answers(places: Sequence[int], answers: Sequence[Answer]) -> None:
+            def on_answers(indexes: Sequence[int], answers: Sequence[Answer]) -> None:
                 nonlocal answered, released
-                answered += len(places)
+                answered += len(indexes)
                 if answered - released >= _RELEASE_MAILS or answered == len(sheet.mails):
                     release(answered - released)
                     released = answered
-                sheet.put(places, answers)
+                sheet.put(indexes, answers)
 
             seconds = min(deadline, end + extra_seconds() - time.monotonic())
             outgoing = self._outgoing_list(_to_columns(sheet.mails), seconds)
@@ -219,13 +219,13 @@ class WorkerChecker(Checker):
         self, callback: OnAnswers, connection: NodeConnection, mails: list[Mail], answer: ListAnswer
     ) -> None:
         """Pass on what a single check would return or raise for each of the valid mails that share this answer."""
-        places, kind, value = answer
+        indexes, kind, value = answer
         if kind == VALUE:
-            callback(places, self._from_node(connection, [mails[place] for place in places], value))
+            callback(indexes, self._from_node(connection, [mails[index] for index in indexes], value))
         elif isinstance(value, _UNDECIDED) and not _lacks_greylist(connection):
-            callback(places, self._undecided(connection, [mails[place] for place in places], value))
+            callback(indexes, self._undecided(connection, [mails[index] for index in indexes], value))
         else:
-            callback(places, [self._lasting.error(connection, CHECK.name, value)] * len(places))
+            callback(indexes, [self._lasting.error(connection, CHECK.name, value)] * len(indexes))
 
     def _outgoing(self, mail: Mail, deadline: float) -> OutgoingCall:
         """Return the call for a check.
@@ -336,19 +336,19 @@ def _valid_parts(mails: list[Mail], form: Form, on_answers: OnAnswers) -> list[t
     """
     parts: list[tuple[list[Mail], _Columns, OnAnswers]] = []
     for offset, part in slices(mails):
-        places: Sequence[int] = range(offset, offset + len(part))
+        indexes: Sequence[int] = range(offset, offset + len(part))
         try:
             columns = _valid_columns(part, offset)
         except Rejected:
             if form == "all":
                 raise
-            places = [place for place in places if _is_valid(mails[place], partial(on_answers, (place,)))]
-            if not places:
+            indexes = [index for index in indexes if _is_valid(mails[index], partial(on_answers, (index,)))]
+            if not indexes:
                 continue
-            part = [mails[place] for place in places]
+            part = [mails[index] for index in indexes]
             columns = _to_columns(part)
         parts.append(
-            (part, columns, on_answers if len(part) == len(mails) else partial(answer_part, on_answers, places))
+            (part, columns, on_answers if len(part) == len(mails) else partial(answer_part, on_answers, indexes))
         )
     return parts
 
@@ -374,8 +374,8 @@ def _valid_columns(mails: list[Mail], offset: int) -> _Columns:
                 for client in set(clients):
                     check_client(client)
                 return columns
-    for place, mail in enumerate(mails, offset):
-        check_mail(mail, place)
+    for index, mail in enumerate(mails, offset):
+        check_mail(mail, index)
     return _to_columns(mails)
 
 

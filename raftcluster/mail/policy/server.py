@@ -263,9 +263,9 @@ class PolicyServer:
         os.close(os.eventfd(0, os.EFD_CLOEXEC))  # A connection needs a free descriptor.
         self._intake.probe()
 
-    def _post(self, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
+    def _post(self, batch: _Batch, indexes: Sequence[int], answers: _Answers) -> None:
         """Pass the answers of a batch to the server's thread. May be called from any thread."""
-        self._answers.append((batch, places, answers))
+        self._answers.append((batch, indexes, answers))
         if self._is_asleep:
             self._is_asleep = False
             self._poller.wake()
@@ -302,9 +302,9 @@ class PolicyServer:
                 self._begin(checks, time.monotonic())
         now = time.monotonic()
         while answers:
-            batch, places, verdicts = answers.popleft()
+            batch, indexes, verdicts = answers.popleft()
             self._admission.note_decided(batch, now)
-            self._answer(now, batch, places, verdicts)
+            self._answer(now, batch, indexes, verdicts)
         if now >= until:
             self._answer_overdue(now)
         if self._answered:
@@ -402,16 +402,16 @@ class PolicyServer:
             self._other_state = state
             log.warning(NOT_AT_RCPT.format(state=state))
 
-    def _answer(self, now: float, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
+    def _answer(self, now: float, batch: _Batch, indexes: Sequence[int], answers: _Answers) -> None:
         """Queue the answers to part of a batch on the connections that are still waiting."""
         waiting, counts, connections, answered = batch.waiting, self._counts, self._connections, self._answered
         earlier = len(answered)
         knows_settings = self._intake.knows_settings
         postpones = self._handover.postpones()
-        for place, answer in zip(places, answers, strict=True):
-            if place not in waiting:
+        for index, answer in zip(indexes, answers, strict=True):
+            if index not in waiting:
                 continue
-            connection, mail = waiting.pop(place)
+            connection, mail = waiting.pop(index)
             if connection not in connections:
                 continue
             if postpones and _is_fallback(answer):

@@ -678,7 +678,7 @@ def test_mails_waiting_for_the_same_dns_answer_resume_together(
     senders = [*(f"{each}@shop.example" for each in "abcde"), "b@known.example"]
     answered: list[int] = []
     mails = [Mail(**MAIL | {"sender": each}) for each in senders]
-    greylist.submit_many(lambda places, _: answered.extend(places), mails, deadline=60)
+    greylist.submit_many(lambda indexes, _: answered.extend(indexes), mails, deadline=60)
     assert answered == [5]
     assert greylist.explain(**MAIL | {"sender": "a@" + "x" * 64 + ".example"})["spf"] == "none", "the others wait now"
     server.awake.set()

@@ -81,7 +81,7 @@ def test_imported_records_are_looked_up_in_chunks() -> None:
     size = INHERITED_LOOK_UPS * 3 // 4
     for first in range(0, 6 * size, size):
         mails = [Mail("192.0.2.7", None, "a@example.net", f"{first + each}@example.org") for each in range(size)]
-        greylist.submit_many(lambda places, _, first=first: answered.extend(first + each for each in places), mails)
+        greylist.submit_many(lambda indexes, _, first=first: answered.extend(first + each for each in indexes), mails)
     assert answered == []
     take_turn()
     assert answered == list(range(size)), "the second list is only begun"
@@ -97,9 +97,9 @@ def test_imported_records_are_ignored_after_their_cutoff_date() -> None:
     greylist.configure({"inherited": f"sqlgrey/24/64/{host.now // 1000}"})
     answered: list[int] = []
     mails = [Mail("192.0.2.7", None, "a@example.net", "b@example.org")]
-    greylist.submit_many(lambda places, _: answered.extend(places), mails)
+    greylist.submit_many(lambda indexes, _: answered.extend(indexes), mails)
     soon.pop()()  # This look-up tells the node the cluster time.
-    greylist.submit_many(lambda places, _: answered.extend(places), mails)
+    greylist.submit_many(lambda indexes, _: answered.extend(indexes), mails)
     assert answered == [0, 0]
     assert soon == []
 

@@ -52,7 +52,7 @@ class DryRun:
         """
         final: list[Answer] = []
 
-        def on_answers(places: Sequence[int], answers: Sequence[Answer]) -> None:
+        def on_answers(indexes: Sequence[int], answers: Sequence[Answer]) -> None:
             self._steps.put(partial(final.extend, answers))
 
         batch, sorted_out = self._pipeline.prepare(current, [mail])

@@ -15,18 +15,18 @@ from raftcluster.mail.greylist.verdict import Verdict
 
 Answer = Verdict | RaftclusterError
 OnAnswers = Callable[[Sequence[int], Sequence[Answer]], None]
-"""Callback that receives the places (indexes in the caller's list) of some mails, and the answer for each."""
+"""Callback that receives the indexes of some mails in the caller's list, and the answer for each."""
 OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
 """Callback that receives either a verdict or an error, such as `Rejected` for an invalid request."""
 ONLY: Final = (0,)
-"""The places of a list of one."""
+"""The indexes of a list of one."""
 
 
 def answer_part(
-    on_answers: OnAnswers, in_list: Sequence[int], places: Sequence[int], answers: Sequence[Answer]
+    on_answers: OnAnswers, in_list: Sequence[int], indexes: Sequence[int], answers: Sequence[Answer]
 ) -> None:
-    """Pass on answers for a part of a list. `in_list` has the place in the whole list of each mail of the part."""
-    on_answers([in_list[place] for place in places], answers)
+    """Pass on answers for a part of a list. `in_list` has the index in the whole list of each mail of the part."""
+    on_answers([in_list[index] for index in indexes], answers)
 
 
 def to_mails(mails: Iterable[Mail]) -> list[Mail]:
@@ -71,12 +71,12 @@ def check_valid(mail: Mail) -> None:
     normal_recipient(mail.recipient)
 
 
-def check_mail(mail: Mail, place: int) -> None:
-    """Raise `Rejected`, naming the mail's `place` in its list, if the mail is invalid."""
+def check_mail(mail: Mail, index: int) -> None:
+    """Raise `Rejected`, naming the mail's `index` in its list, if the mail is invalid."""
     try:
         check_valid(mail)
     except Rejected as error:
-        raise Rejected(f"mails[{place}]: {error.message}", subject=error.subject, remedy=error.remedy) from None
+        raise Rejected(f"mails[{index}]: {error.message}", subject=error.subject, remedy=error.remedy) from None
 
 
 class AnswerSheet:
@@ -99,15 +99,15 @@ class AnswerSheet:
         """Whether all mails have their answers."""
         return not self._missing
 
-    def put(self, places: Sequence[int], answers: Sequence[Verdict | RaftclusterError]) -> None:
-        """Store the answers for `places`, which must be in ascending order."""
+    def put(self, indexes: Sequence[int], answers: Sequence[Verdict | RaftclusterError]) -> None:
+        """Store the answers for `indexes`, which must be in ascending order."""
         with self._lock:
-            if len(places) == len(self._answers):
+            if len(indexes) == len(self._answers):
                 self._answers[:] = answers
             else:
-                for place, answer in zip(places, answers, strict=True):
-                    self._answers[place] = answer
-            self._missing -= len(places)
+                for index, answer in zip(indexes, answers, strict=True):
+                    self._answers[index] = answer
+            self._missing -= len(indexes)
             if self._missing:
                 return
         self._on_done()

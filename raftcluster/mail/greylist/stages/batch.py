@@ -14,7 +14,7 @@ from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.verdict import Verdict
 
 
-def _not_started(places: Sequence[int], answers: Sequence[Answer]) -> None:
+def _not_started(indexes: Sequence[int], answers: Sequence[Answer]) -> None:
     raise AssertionError("a batch was answered before it was started")
 
 
@@ -23,12 +23,12 @@ class MailBatch:
     """Mails to be decided under one revision of the settings, with one deadline.
 
     The sequences are parallel, with one item per mail. An index into them is called `at`, and a mail's index in the
-    caller's list is its `place`. The two differ once a mail has left the batch.
+    caller's list is in `indexes`. The two differ once a mail has left the batch.
     """
 
     # Set by stage 1, which creates the batch.
     current: SettingsRevision
-    places: Sequence[int]
+    indexes: Sequence[int]
     mails: Sequence[Mail]
     findings: Sequence[Findings]
 
@@ -44,7 +44,7 @@ class MailBatch:
 
     # Set when the batch is started.
     on_answers: OnAnswers = _not_started
-    """Callback that receives the final answers. Each mail's `place` is passed to it once."""
+    """Callback that receives the final answers. Each mail's index is passed to it once."""
     end: float = 0.0
     """The `time.monotonic()` value at which the deadline expires."""
 
@@ -54,7 +54,7 @@ class MailBatch:
             return self
         return MailBatch(
             self.current,
-            pick(self.places, ats),
+            pick(self.indexes, ats),
             pick(self.mails, ats),
             pick(self.findings, ats),
             pick(self.commands, ats),
@@ -79,7 +79,7 @@ class MailBatch:
             each._replace(request_id=request_id, is_spf_open=True)
             for each, request_id in zip(self.findings, request_ids, strict=True)
         ]
-        return MailBatch(current, self.places, self.mails, findings, on_answers=self.on_answers, end=self.end)
+        return MailBatch(current, self.indexes, self.mails, findings, on_answers=self.on_answers, end=self.end)
 
 
 class Outdated(NamedTuple):

@@ -46,16 +46,16 @@ class DegradedCounts:
         self._by_triplet: OrderedDict[bytes, int] = OrderedDict()
         self.by_action: dict[Action, int] = {PASS: 0, DEFER: 0}
 
-    def add(self, mails: Sequence[Mail], places: Sequence[int], answers: Sequence[Answer]) -> None:
-        """Count the degraded verdicts among the answers for the mails at `places`."""
+    def add(self, mails: Sequence[Mail], indexes: Sequence[int], answers: Sequence[Answer]) -> None:
+        """Count the degraded verdicts among the answers for the mails at `indexes`."""
         if not [answer for answer in answers if type(answer) is Verdict and answer.degraded]:
             return
         with self._lock:
-            for place, answer in zip(places, answers, strict=True):
+            for index, answer in zip(indexes, answers, strict=True):
                 if type(answer) is Verdict and answer.degraded:
                     self.by_action[answer.action] += 1
                     if answer is not WITHOUT_SETTINGS:
-                        self._unindexed.append(mails[place])
+                        self._unindexed.append(mails[index])
         self._watch.add(self._index, time.monotonic() + INDEX_SECONDS)
 
     def of_triplet(self, key: bytes) -> int:

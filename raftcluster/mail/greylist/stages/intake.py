@@ -69,9 +69,9 @@ class CheckIntake:
         them.
         """
 
-        def count_and_answer(places: Sequence[int], answers: Sequence[Answer]) -> None:
-            self._degraded.add(mails, places, answers)
-            on_answers(places, answers)
+        def count_and_answer(indexes: Sequence[int], answers: Sequence[Answer]) -> None:
+            self._degraded.add(mails, indexes, answers)
+            on_answers(indexes, answers)
 
         batch, sorted_out = self._pipeline.prepare(self._catch_up(), mails)
         self._pipeline.start(batch, sorted_out, count_and_answer, end)

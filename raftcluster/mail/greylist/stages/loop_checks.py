@@ -57,23 +57,23 @@ class _Group:
         self.mails: list[Mail] = []
         self.futures: list[asyncio.Future[Verdict]] = []
         self.unanswered: dict[int, Mail] = {}
-        """The mails by place. The thread that removes one answers it, so that the log shows what the caller gets."""
+        """The mails by index. The thread that removes one answers it, so that the log shows what the caller gets."""
         self.missing = 0
         """The number of answers that the loop has yet to receive."""
         self._mailbox = mailbox
 
-    def put(self, places: Sequence[int], answers: Sequence[Answer]) -> None:
+    def put(self, indexes: Sequence[int], answers: Sequence[Answer]) -> None:
         """Record and pass on the answers that come in time, even if their tasks were canceled. Thread-safe."""
-        taken = list(map(self.unanswered.pop, places, repeat(None)))
+        taken = list(map(self.unanswered.pop, indexes, repeat(None)))
         mails = list(filter(None, taken))
         if len(mails) < len(taken):
-            places = [place for place, mail in zip(places, taken, strict=True) if mail]
+            indexes = [index for index, mail in zip(indexes, taken, strict=True) if mail]
             answers = [answer for answer, mail in zip(answers, taken, strict=True) if mail]
         if mails:
             try:
                 self.steps.record(mails, answers)
             finally:
-                self._mailbox.put(self, places, answers)
+                self._mailbox.put(self, indexes, answers)
 
 
 class LoopChecks:
@@ -146,14 +146,14 @@ class LoopChecks:
             if not future.done():
                 future.set_exception(error)
 
-    def _deliver(self, group: _Group, places: Sequence[int], answers: Sequence[Answer]) -> None:
+    def _deliver(self, group: _Group, indexes: Sequence[int], answers: Sequence[Answer]) -> None:
         futures = group.futures
         self._is_shared = len(futures) > 1 or len(self._ends) > 1
-        group.missing -= len(places)
+        group.missing -= len(indexes)
         if not group.missing:
             self._ends.pop(group, None)
-        for place, answer in zip(places, answers, strict=True):
-            if (future := futures[place]).done():  # Its task was canceled.
+        for index, answer in zip(indexes, answers, strict=True):
+            if (future := futures[index]).done():  # Its task was canceled.
                 continue
             if isinstance(answer, Verdict):
                 future.set_result(answer)

@@ -111,20 +111,20 @@ class WatchedMails:
             if self._unanswered:
                 self._watch.add(self.give_up, end)
 
-    def put(self, places: Sequence[int], answers: Sequence[Answer]) -> None:
+    def put(self, indexes: Sequence[int], answers: Sequence[Answer]) -> None:
         """Pass on the node's answers, unless they come too late."""
         with self._lock:
             if not self._unanswered:
                 return
-            self._unanswered.difference_update(places)
+            self._unanswered.difference_update(indexes)
             if not self._unanswered:
                 self._watch.remove(self.give_up)
-        self._on_answers(places, answers)
+        self._on_answers(indexes, answers)
 
     def give_up(self) -> None:
         """Deliver the fallback verdict for each mail that the node has not answered."""
         with self._lock:
-            places = sorted(self._unanswered)
+            indexes = sorted(self._unanswered)
             self._unanswered.clear()
-        if places:
-            self._on_answers(places, [self._overdue(self._mails[place]) for place in places])
+        if indexes:
+            self._on_answers(indexes, [self._overdue(self._mails[index]) for index in indexes])

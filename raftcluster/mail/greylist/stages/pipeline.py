@@ -21,7 +21,7 @@ from raftcluster.mail.greylist.stages.batch import Deciding, MailBatch, OnDecide
 from raftcluster.mail.greylist.stages.first_data import FirstDataWait
 from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen, SortedOut, Unscreened
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
-from raftcluster.mail.greylist.stages.stage4_review import Review, answer_place
+from raftcluster.mail.greylist.stages.stage4_review import Review, answer_at
 from raftcluster.mail.greylist.verdict import Verdict
 
 
@@ -75,15 +75,15 @@ class Pipeline:
             batch.end = end
             (decide or self._decider.decide)(batch, self._review.review)
         answers: dict[int, Answer] = {}
-        for place, ruling in sorted_out.items():
+        for index, ruling in sorted_out.items():
             if isinstance(ruling, ConditionalExemption):
-                self._review.settle(ruling, batch.current, partial(answer_place, on_answers, place), end)
+                self._review.settle(ruling, batch.current, partial(answer_at, on_answers, index), end)
             elif not isinstance(ruling, Unscreened):
-                answers[place] = ruling
+                answers[index] = ruling
             elif batch.current is UNKNOWN and self._first_data is not None:
-                self._hold(self._first_data, ruling.mail, partial(answer_place, on_answers, place), end)
+                self._hold(self._first_data, ruling.mail, partial(answer_at, on_answers, index), end)
             else:
-                answers[place] = self._decider.overdue(ruling.mail)
+                answers[index] = self._decider.overdue(ruling.mail)
         if answers:
             self.count_exempt([each for each in answers.values() if isinstance(each, Verdict) and not each.degraded])
             on_answers(list(answers), list(answers.values()))
@@ -94,12 +94,12 @@ class Pipeline:
         """Return the verdicts of valid mails for which no time is left. Exempt mail passes, as if DNS were silent."""
         _, sorted_out = self._screen.screen(current, mails)
         exempt = {
-            place: ruling if isinstance(ruling, Verdict) else ruling.verdict
-            for place, ruling in sorted_out.items()
+            index: ruling if isinstance(ruling, Verdict) else ruling.verdict
+            for index, ruling in sorted_out.items()
             if isinstance(ruling, Verdict | ConditionalExemption)
         }
         self.count_exempt(list(exempt.values()))
-        return [exempt.get(place) or degraded(mail) for place, mail in enumerate(mails)]
+        return [exempt.get(index) or degraded(mail) for index, mail in enumerate(mails)]
 
     def count_exempt(self, verdicts: Sequence[Verdict]) -> None:
         """Count the verdicts of exempt mails, by reason."""

@@ -172,17 +172,17 @@ class ComparedSite(DeskSite):
             return outcome_of(lambda: self._loop.run(greylist.acheck_many(mails, **options)))
         parts: SimpleQueue[list[tuple[int, object]]] = SimpleQueue()
 
-        def on_answers(places: Sequence[int], answers: Sequence[object]) -> None:
-            parts.put(list(zip(places, answers, strict=True)))
+        def on_answers(indexes: Sequence[int], answers: Sequence[object]) -> None:
+            parts.put(list(zip(indexes, answers, strict=True)))
 
         if refusal := outcome_of(lambda: greylist.submit_many(on_answers, mails, **options)):
             return refusal
         answers: dict[int, object] = {}
         while len(answers) < len(mails):
-            for place, answer in parts.get(timeout=2 * PATIENCE_SECONDS):
-                assert place not in answers, f"mails[{place}] has got a second answer"
-                answers[place] = answer
-        return [_plain(answers[place]) for place in range(len(mails))]
+            for index, answer in parts.get(timeout=2 * PATIENCE_SECONDS):
+                assert index not in answers, f"mails[{index}] has got a second answer"
+                answers[index] = answer
+        return [_plain(answers[index]) for index in range(len(mails))]
 
     def ask_policy(self, at: int, mails: Sequence[Mail], **attributes: str) -> list[str]:
         """Return the policy server's actions for mails that arrive at once, each on a connection of its own."""
