@@ -12,7 +12,7 @@ from raftcluster.internal.machines.machine_parts import milliseconds
 from raftcluster.internal.plain_arguments import plain_argument, plain_arguments, refuse_timedelta
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers, to_async
-from raftcluster.internal.waiting.lines import Lines
+from raftcluster.internal.waiting.wait_queues import WaitQueues
 from raftcluster.leases.holder import Lease, OnLost
 from raftcluster.leases.machine import NAME, Tenure, check_name, check_times, read_leases
 from raftcluster.machine import ReadTables
@@ -24,17 +24,17 @@ LEASE_SECONDS: Final = 15.0
 class LeasesBackend:
     """The leases that one node or worker holds or waits for."""
 
-    def __init__(self, host: Host, lines: Lines) -> None:
+    def __init__(self, host: Host, wait_queues: WaitQueues) -> None:
         self.host = host
-        self.lines = lines
+        self.wait_queues = wait_queues
         self.followers = Followers()
         self.acquired: set[tuple[str, object]] = set()
         host.on_apply(NAME, self.followers.signal)
-        host.on_apply(NAME, lines.signal)
+        host.on_apply(NAME, wait_queues.signal)
 
     def close(self) -> None:
         """End all leases, abort all waits for one, and notify the holders. Idempotent."""
-        self.lines.close()
+        self.wait_queues.close()
         self.followers.close()
 
 
@@ -109,7 +109,7 @@ class Leases:
             at_least,
             wait,
             on_lost,
-            lines=self._backend.lines,
+            wait_queues=self._backend.wait_queues,
             strict=strict,
             acquired=self._backend.acquired,
             followers=self._backend.followers,

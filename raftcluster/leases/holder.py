@@ -49,7 +49,7 @@ from raftcluster.internal.waiting.aio import Followers
 from raftcluster.internal.waiting.completions import Submit, complete
 from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.internal.waiting.flags import Flag
-from raftcluster.internal.waiting.lines import Lines, Outlook
+from raftcluster.internal.waiting.wait_queues import Outlook, WaitQueues
 from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost, read_lease
 from raftcluster.machine import ReadTables
 
@@ -87,14 +87,14 @@ class Lease:
         wait: float,
         on_lost: OnLost | None,
         clock: Callable[[], float] = boot_seconds,
-        lines: Lines | None = None,
+        wait_queues: WaitQueues | None = None,
         *,
         strict: bool = True,
         acquired: set[tuple[str, object]] | None = None,
         followers: Followers | None = None,
     ) -> None:
         self._host = host
-        self._lines = lines or Lines(is_signalled=False)
+        self._wait_queues = wait_queues or WaitQueues(is_signalled=False)
         self._is_strict = strict
         # (name, acquirer) of each held lease. Shared by all leases of one node or worker.
         self._acquired = set() if acquired is None else acquired
@@ -219,7 +219,7 @@ class Lease:
         self._warn_of_self_deadlock(seconds)
         with exempt_from_once():
             try:
-                return self._lines.wait(self.name, seconds, self._poll, self._attempt)
+                return self._wait_queues.wait(self.name, seconds, self._poll, self._attempt)
             except BaseException:
                 if self.held:  # The caller will never learn that it holds the lease, which would be renewed forever.
                     self.release()
@@ -261,7 +261,7 @@ class Lease:
         seconds = self._seconds_to_wait(wait)
         self._warn_of_self_deadlock(seconds)
         with exempt_from_once():
-            return await self._lines.await_(self.name, seconds, self._apoll, self._aattempt)
+            return await self._wait_queues.await_(self.name, seconds, self._apoll, self._aattempt)
 
     async def arelease(self) -> bool:
         """The asyncio version of `release`. The release is carried out even if the call is canceled."""

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 from raftcluster.calls.call_table import CallTable
-from raftcluster.calls.remote_lines import RemoteLines
 from raftcluster.calls.remote_stream import StreamClient
+from raftcluster.calls.remote_wait_queues import RemoteWaitQueues
 from raftcluster.errors import Forked
 from raftcluster.leases.api import Leases, LeasesBackend
 from raftcluster.leases.machine import NAME, LeaseHeld
@@ -35,7 +35,7 @@ class WorkerLeases(LeasesBackend):
     def __init__(self, client: StreamClient, handle: Any) -> None:
         self._client = client
         self._remote_host = WorkerLeaseHost(handle)
-        super().__init__(self._remote_host, RemoteLines(client.lasting, NAME))
+        super().__init__(self._remote_host, RemoteWaitQueues(client.lasting, NAME))
 
     def forget(self, handle: Any) -> None:
         """Leave the leases to the parent of this forked process."""
@@ -76,4 +76,4 @@ class WorkerLeaseHost:
         return str(self._worker.name)
 
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
-        """Do nothing. A holder learns of a loss at its next renewal, and waiters are woken by `RemoteLines`."""
+        """Do nothing. A holder learns of a loss at its next renewal, and waiters are woken by `RemoteWaitQueues`."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from raftcluster.config.backend import ConfigBackend
     from raftcluster.internal.concurrency.supervision import Supervision
-    from raftcluster.internal.waiting.lines import Lines
+    from raftcluster.internal.waiting.wait_queues import WaitQueues
     from raftcluster.lifecycle.destruction import ClusterDestruction
     from raftcluster.membership.joining.comparison import Inventory
     from raftcluster.node.alarms.disk_watch import DiskWatch
@@ -46,7 +46,7 @@ class NodeBackend:
     """Whether commands that work on the data directory need the --app option."""
     inventory: Callable[[], Inventory]
     is_leaving: Callable[[], bool]
-    lease_lines: Lines
+    lease_wait_queues: WaitQueues
     mesh: Mesh
     objects: Objects
     own_vote: OwnVote

@@ -13,9 +13,9 @@ from uuid import UUID
 from raftcluster.calls.call import Resumption, SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.protocol import VALUE
-from raftcluster.calls.remote_lines import CHANGES, RemoteLines
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_tables import Read, run_query
+from raftcluster.calls.remote_wait_queues import CHANGES, RemoteWaitQueues
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal import limits
@@ -25,7 +25,7 @@ from raftcluster.internal.plain_arguments import refuse_timedelta
 from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.leaders import Leaders
-from raftcluster.internal.waiting.lines import Lines
+from raftcluster.internal.waiting.wait_queues import WaitQueues
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 from raftcluster.leases import machine as lease
 from raftcluster.machine import ReadTables
@@ -156,9 +156,9 @@ def _least_packed_size(found: Value) -> int:
 
 
 def _changes(node: NodeBackend, *, machine: str) -> AsyncIteration[bool]:
-    """Stream change notifications for the leases or an object to a worker's `RemoteLines`."""
-    lines: Lines = node.lease_lines if machine == lease.NAME else node.objects.lines(machine)
-    return lines.awatch()
+    """Stream change notifications for the leases or an object to a worker's `RemoteWaitQueues`."""
+    wait_queues: WaitQueues = node.lease_wait_queues if machine == lease.NAME else node.objects.wait_queues(machine)
+    return wait_queues.awatch()
 
 
 CALLS.add(SocketCall(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
@@ -285,7 +285,7 @@ class RemoteObjects(ApiPart):
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
-        self._lines: dict[str, Lines] = {}
+        self._wait_queues: dict[str, WaitQueues] = {}
         self._is_closed = False
 
     def proposer(self, machine: str, caller: bytes) -> RemoteProposer:
@@ -296,18 +296,20 @@ class RemoteObjects(ApiPart):
         """Return True if the node has a result under this chosen id."""
         return bool(self._client.call("has_result", ident=bytes(request_id)))
 
-    def lines(self, machine: str) -> Lines:
-        """Return the wait queues (`Lines`) in which handles wait for the object to change."""
-        lines = self._lines.get(machine) or self._lines.setdefault(machine, RemoteLines(self._client, machine))
+    def wait_queues(self, machine: str) -> WaitQueues:
+        """Return the wait queues in which handles wait for the object to change."""
+        wait_queues = self._wait_queues.get(machine) or self._wait_queues.setdefault(
+            machine, RemoteWaitQueues(self._client, machine)
+        )
         if self._is_closed:
-            lines.close()
-        return lines
+            wait_queues.close()
+        return wait_queues
 
     def close(self) -> None:
         """Cancel all waits. The worker calls this when it closes."""
         self._is_closed = True
-        for lines in list(self._lines.values()):
-            lines.close()
+        for wait_queues in list(self._wait_queues.values()):
+            wait_queues.close()
 
 
 class RemoteQueries(ApiPart):

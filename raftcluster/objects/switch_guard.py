@@ -29,7 +29,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal.error_classes import NOT_ENABLED
 from raftcluster.internal.host import PinnedCommand, Proposal
 from raftcluster.internal.retries.request_ids import ID_BYTES
-from raftcluster.internal.waiting.lines import NotRepeatable
+from raftcluster.internal.waiting.wait_queues import NotRepeatable
 from raftcluster.objects.batch_command import batch_command, calls_in, is_batch, method_of
 from raftcluster.objects.caller_types import unpack_types
 from raftcluster.objects.catalog import Catalog

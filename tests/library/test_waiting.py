@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from raftcluster import Node, Rejected, StorageFailed, Unavailable, Worker, WorkerServer
-from raftcluster.calls.remote_lines import CHANGES
+from raftcluster.calls.remote_wait_queues import CHANGES
 from raftcluster.events.system_log import SystemLog
 from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE
-from raftcluster.internal.waiting.lines import POLL_SECONDS, Lines, Outlook
+from raftcluster.internal.waiting.wait_queues import POLL_SECONDS, Outlook, WaitQueues
 from raftcluster.objects import Delivery, Dict, Queue, read
 from raftcluster.objects.definition import Definition
 from raftcluster.objects.rows import ObjectRows
@@ -76,7 +76,7 @@ def polls(monkeypatch: pytest.MonkeyPatch) -> list[object]:
         monkeypatch.setattr(kind, name, counted)
 
     count(Definition, "read")
-    count(Lines, "_pause")
+    count(WaitQueues, "_pause")
     return seen
 
 
@@ -132,10 +132,10 @@ async def until_idle(polls: list[object]) -> None:
             return
 
 
-def waiters(lines: Lines) -> int:
+def waiters(wait_queues: WaitQueues) -> int:
     """Return the number of queued waiters that have made their first attempt."""
-    with lines._lock:
-        return sum(not waiter.is_invited for line in lines._lines.values() for waiter in line)
+    with wait_queues._lock:
+        return sum(not waiter.is_invited for queue in wait_queues._queues.values() for waiter in queue)
 
 
 @pytest.mark.nightly
@@ -172,7 +172,7 @@ def test_thousand_waiting_tasks_complete_without_threads_or_polling(
 
 
 def test_waiting_tasks_run_with_bounded_concurrency() -> None:
-    lines = Lines()
+    wait_queues = WaitQueues()
     under_way: set[object] = set()
     concurrency: list[int] = []
 
@@ -187,7 +187,7 @@ def test_waiting_tasks_run_with_bounded_concurrency() -> None:
         return True
 
     async def work() -> None:
-        await asyncio.gather(*(lines.await_("line", LONG, look, attempt) for _ in range(200)))
+        await asyncio.gather(*(wait_queues.await_("line", LONG, look, attempt) for _ in range(200)))
 
     run_without_threads(work)
     assert len(concurrency) == 200
@@ -384,7 +384,7 @@ def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> No
     node = cluster[0]
     with ThreadPoolExecutor() as pool:
         taker = pool.submit(Jobs(node).get, LONG)
-        eventually(lambda: waiters(node._objects.lines("jobs")))
+        eventually(lambda: waiters(node._objects.wait_queues("jobs")))
         with pytest.raises(Rejected, match="must not wait"):
             node.query("lease", lambda *_: Jobs(node).get())
         job_id = Jobs(node).put(1)
@@ -432,8 +432,8 @@ def start_waiters(pool: Executor, host: Node | Worker) -> list[Any]:
         pool.submit(lock),
         pool.submit(lambda: asyncio.run(alock())),
     ]
-    eventually(lambda: waiters(host._objects.lines("jobs")) == 2)
-    eventually(lambda: waiters(backend_of(host.lease).lines) == 2)
+    eventually(lambda: waiters(host._objects.wait_queues("jobs")) == 2)
+    eventually(lambda: waiters(backend_of(host.lease).wait_queues) == 2)
     return futures
 
 

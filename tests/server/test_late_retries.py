@@ -12,7 +12,7 @@ import pytest
 from raftcluster import OutcomeUnknown, Unavailable, Worker, WorkerServer, once
 from raftcluster.consensus.ports import Bounds
 from raftcluster.errors import Removed, StorageFailed
-from raftcluster.internal.waiting.lines import Lines, Outlook
+from raftcluster.internal.waiting.wait_queues import Outlook, WaitQueues
 from raftcluster.objects import Counter, Queue
 from raftcluster.server import client_connection
 from raftcluster.testing import Cluster
@@ -219,4 +219,4 @@ def test_outcome_stays_unknown_if_the_retry_is_rejected():
         raise Removed("the node was removed") if is_repeated else OutcomeUnknown("no result came in time")
 
     with pytest.raises(OutcomeUnknown, match="the node was removed"):
-        Lines().wait("line", PATIENT, lambda: Outlook(free=1), attempt)
+        WaitQueues().wait("line", PATIENT, lambda: Outlook(free=1), attempt)

@@ -12,7 +12,7 @@ from raftcluster.config.local_keys import LocalConfig, LocalRows, LocalValues
 from raftcluster.config.uploads import Peers
 from raftcluster.internal.host import Host, Outage
 from raftcluster.internal.machines.feature_gate import OPEN, FeatureGate
-from raftcluster.internal.waiting.lines import Lines
+from raftcluster.internal.waiting.wait_queues import WaitQueues
 from raftcluster.leases.api import Leases, LeasesBackend
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.backend import GreylistBackend
@@ -118,7 +118,7 @@ def make_local_store(path: Path) -> LocalStore:
 
 
 def make_leases(host: Host) -> Leases:
-    return Leases(LeasesBackend(host, Lines()))
+    return Leases(LeasesBackend(host, WaitQueues()))
 
 
 def make_members(host: Host, *arguments: Any, **named: Any) -> Members:

@@ -99,7 +99,7 @@ class LocalNode:
             "config_backend": backend_of(self.config),
             "destruction": self.teardown,
             "extensions": self._extensions,
-            "lease_lines": backend_of(self.lease).lines,
+            "lease_wait_queues": backend_of(self.lease).wait_queues,
             "objects": self._objects,
             "has_app": False,
             "bury": self._bury,

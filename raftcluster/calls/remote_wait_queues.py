@@ -15,7 +15,7 @@ from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import CANCEL, ITEM, MORE
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
-from raftcluster.internal.waiting.lines import Lines, Outlook
+from raftcluster.internal.waiting.wait_queues import Outlook, WaitQueues
 
 CHANGES: Final = "changes.watch"
 """The name of the change notification stream. While it is not open, waiters poll."""
@@ -23,8 +23,8 @@ REQUEST_SECONDS: Final = 1.0
 """Delay before the stream is requested again after the node refused or ended it."""
 
 
-class RemoteLines(Lines):
-    """A worker's wait queues (`Lines`) for one state machine."""
+class RemoteWaitQueues(WaitQueues):
+    """A worker's wait queues for one state machine."""
 
     def __init__(self, client: NodeClient, machine: str) -> None:
         self._client = client
@@ -41,7 +41,7 @@ class RemoteLines(Lines):
     async def await_[T](
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
     ) -> T:
-        """Wait like `Lines.await_`, but fetch the node's info first, so that an attempt never blocks on it."""
+        """Wait like `WaitQueues.await_`, but fetch the node's info first, so that an attempt never blocks on it."""
 
         async def connected_attempt(is_repeated: bool) -> T:
             await self._client.connection().await_about(self._client.patience())
@@ -71,7 +71,7 @@ class RemoteLines(Lines):
             stream = self._stream
             if stream is None:
                 return
-            self._is_signalled = kind == ITEM and bool(self._lines)
+            self._is_signalled = kind == ITEM and bool(self._queues)
             if self._is_signalled:
                 connection.notify(stream, MORE, 1)
             else:

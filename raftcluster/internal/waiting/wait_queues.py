@@ -1,11 +1,11 @@
-"""Wait queues (*lines*) of threads and tasks that compete for a resource, such as a lease or a queue item.
+"""Wait queues of threads and tasks that compete for a resource, such as a lease or a queue item.
 
-Only the head of a line checks the tables, and only when the state machine has changed or the resource is due to become
+Only the head of a queue checks the tables, and only when the state machine has changed or the resource is due to become
 available. If something is available, the head makes an attempt, and invites as many other waiters as can succeed too,
-up to `INVITED` in total. A change therefore costs one read no matter how many are waiting, and an idle line costs
+up to `INVITED` in total. A change therefore costs one read no matter how many are waiting, and an idle queue costs
 nothing. If changes are not being signaled, as can happen in a worker, the head polls instead.
 
-Each event loop has its own lines, and all threads share another set, so a blocked loop holds up no one else.
+Each event loop has its own queues, and all threads share another set, so a blocked loop holds up no one else.
 """
 
 from __future__ import annotations
@@ -66,11 +66,11 @@ class _Waiter[T]:
     """Whether the waiter's next step is an attempt."""
 
 
-_Line = OrderedDict[_Waiter[Any], None]
+_Queue = OrderedDict[_Waiter[Any], None]
 
 
-class Lines:
-    """The wait queues (*lines*) for the resources of one state machine, in one node or worker. Thread-safe."""
+class WaitQueues:
+    """The wait queues for the resources of one state machine, in one node or worker. Thread-safe."""
 
     def __init__(self, *, is_signalled: bool = True) -> None:
         """Create an empty set of wait queues.
@@ -81,12 +81,12 @@ class Lines:
         self._is_closed = False
         self._changes = 0
         self._begin()
-        forks.on_fork(self, Lines._on_fork)
+        forks.on_fork(self, WaitQueues._on_fork)
 
     def _begin(self) -> None:
         """Reset to a state without waiters."""
         self._lock = threading.RLock()  # The garbage collector may end an interrupted wait while this is held.
-        self._lines: dict[object, _Line] = {}
+        self._queues: dict[object, _Queue] = {}
         self.followers = Followers()
         """The open watches of the state machine, which are signaled and closed along with the waiters."""
 
@@ -95,10 +95,10 @@ class Lines:
         self._begin()
 
     def wait[T](self, name: str, seconds: float, look: Callable[[], Outlook], attempt: Callable[[bool], T]) -> T:
-        """Wait in a line until an attempt succeeds, even across elections and restarts of a worker's node.
+        """Wait in a queue until an attempt succeeds, even across elections and restarts of a worker's node.
 
         Args:
-            name: The name of the line.
+            name: The name of the queue.
             seconds: The timeout, after which one last attempt is made. May be infinite.
             look: Checks whether an attempt is worth making.
             attempt: Makes an attempt, and returns a truthy value on success. Its argument is True if the outcome of the
@@ -112,12 +112,12 @@ class Lines:
             OutcomeUnknown: The outcome of an attempt was still unknown at the timeout, or can no longer be determined.
         """
         forks.notice()
-        # A thread always starts with an attempt, wherever it is in line, because that rejects a thread that must not
-        # wait.
+        # A thread always starts with an attempt, wherever it is in the queue, because that rejects a thread that must
+        # not wait.
         waiter = _Waiter(ThreadWake(), as_coroutine(look), as_coroutine(attempt), is_invited=True)
         try:
             return copy_context().run(run_blocking, self._wait(name, seconds, waiter))
-        except BaseException:  # A signal handler may have raised while the waiter entered or left its line.
+        except BaseException:  # A signal handler may have raised while the waiter entered or left its queue.
             self._leave(name, waiter)
             raise
 
@@ -135,8 +135,8 @@ class Lines:
         """
         with self._lock:
             self._changes += 1
-            for line in self._lines.values():
-                next(iter(line)).wake.signal()
+            for queue in self._queues.values():
+                next(iter(queue)).wake.signal()
         self.followers.signal()
 
     def awatch(self) -> AsyncIteration[bool]:
@@ -150,8 +150,8 @@ class Lines:
         """Fail all current and future waits with `Unavailable`."""
         self._is_closed = True
         with self._lock:
-            for line in self._lines.values():
-                for waiter in line:
+            for queue in self._queues.values():
+                for waiter in queue:
                     waiter.wake.signal()
         self.followers.close()
 
@@ -165,7 +165,7 @@ class Lines:
     async def _wait[T](self, name: str, seconds: float, waiter: _Waiter[T]) -> T:
         end = time.monotonic() + seconds
         wake = waiter.wake
-        with self._place(name, waiter) as line:
+        with self._place(name, waiter) as queue:
             while True:
                 wake.clear()
                 if self._is_closed:
@@ -176,7 +176,7 @@ class Lines:
                         if result or time.monotonic() >= end:
                             return result
                         await wake.sleep(SHORTEST_PAUSE_SECONDS)
-                    elif pause := await self._pause(line, waiter):
+                    elif pause := await self._pause(queue, waiter):
                         await wake.wait(min(pause, end - time.monotonic()))
                 except TryAgain:  # The cluster has answered. The cause, such as an upgrade, may last for long.
                     raise
@@ -215,19 +215,19 @@ class Lines:
         finally:
             waiter.is_invited = False
 
-    async def _pause[T](self, line: _Line, waiter: _Waiter[T]) -> float:
+    async def _pause[T](self, queue: _Queue, waiter: _Waiter[T]) -> float:
         """Return how many seconds the waiter can sleep.
 
         The first waiter in a queue checks the tables beforehand, and wakes as many waiters as can succeed, up to
         `INVITED`.
         """
         with self._lock:
-            if next(iter(line)) is not waiter:
+            if next(iter(queue)) is not waiter:
                 return math.inf
         outlook = await waiter.look()
         if outlook.free:
             with self._lock:
-                for each in islice(line, min(outlook.free, INVITED)):
+                for each in islice(queue, min(outlook.free, INVITED)):
                     each.is_invited = True
                     each.wake.signal()
             return 0.0
@@ -235,14 +235,14 @@ class Lines:
         return pause if self._expect_signals() else min(pause, POLL_SECONDS)
 
     @contextmanager
-    def _place[T](self, name: str, waiter: _Waiter[T]) -> Iterator[_Line]:
+    def _place[T](self, name: str, waiter: _Waiter[T]) -> Iterator[_Queue]:
         """Keep the waiter in its queue during the block. A waiter that is alone in its queue starts with an attempt."""
         with self._lock:
-            line = self._lines.setdefault((name, waiter.wake.loop), OrderedDict([(waiter, None)]))
-            line[waiter] = None
-            waiter.is_invited |= len(line) == 1
+            queue = self._queues.setdefault((name, waiter.wake.loop), OrderedDict([(waiter, None)]))
+            queue[waiter] = None
+            waiter.is_invited |= len(queue) == 1
         try:
-            yield line
+            yield queue
         finally:
             self._leave(name, waiter)
 
@@ -250,16 +250,16 @@ class Lines:
         """Remove the waiter from its queue if it is still there. Never leaves an empty queue, even if interrupted."""
         key = (name, waiter.wake.loop)
         with self._lock:
-            line = self._lines.get(key)
-            if line is None or waiter not in line:
+            queue = self._queues.get(key)
+            if queue is None or waiter not in queue:
                 return
-            first, *second = islice(line, 2)
+            first, *second = islice(queue, 2)
             if not second:
-                del self._lines[key]
+                del self._queues[key]
                 return
             if first is waiter:
                 second[0].wake.signal()
-            del line[waiter]
+            del queue[waiter]
 
     def _closed_error(self) -> Unavailable:
         return Unavailable("the node is closed", subject="node")
