@@ -96,12 +96,12 @@ def scrub(
         for frame in check_image(image, lambda: entries, inspectors(everything.latest), lambda seconds: None):
             answer.add(frame)
         uninspected = []
-        if not any(each.where == "cluster.facts" and each.key in (None, b"enabled") for each in answer.troubles):
+        if not any(each.where == "cluster.facts" and each.key in (None, b"enabled") for each in answer.problems):
             uninspected = _check_program(directory, store, everything, is_embedder=bool(machines or extensions))
-        proof = None if answer.troubles else _prove(_ConfigTables(store))  # Unreadable rows are already in the report.
+        proof = None if answer.problems else _prove(_ConfigTables(store))  # Unreadable rows are already in the report.
         if proof is not None and proof.bad is not None:
-            trouble = Trouble(f"{NAME}.{CHANGES}", NUMBER.pack(proof.bad), f"revision {proof.bad}: {proof.reason}")
-            answer.troubles.append(trouble)
+            problem = Trouble(f"{NAME}.{CHANGES}", NUMBER.pack(proof.bad), f"revision {proof.bad}: {proof.reason}")
+            answer.problems.append(problem)
     finding = NodeFinding.of(node["node_id"], node["name"], answer)
     return VerificationReport(answer.index, [finding], compare_tables({node["name"]: answer}, []), [], 0, uninspected)
 

@@ -68,9 +68,9 @@ class Answer:
     rows: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
     """Digests of the rows' values, by the number of the requested range and then by key."""
     entries: int = 0
-    troubles: list[Trouble] = field(default_factory=list)
+    problems: list[Trouble] = field(default_factory=list)
     more: int = 0
-    """Number of further problems that are not listed in `troubles`."""
+    """Number of further problems that are not listed in `problems`."""
     is_complete: bool = False
     _bytes: int = 0
 
@@ -81,7 +81,7 @@ class Answer:
 
     def ranges(self, table: str) -> list[Range]:
         """Return the ranges of a table. A table without rows has one empty range, or none if it could not be read."""
-        is_unread = any(each.where == TABLES for each in self.troubles)
+        is_unread = any(each.where == TABLES for each in self.problems)
         return self.tables.get(table, [] if is_unread else [Ranges().end()])
 
     def add(self, frame: Value) -> None:
@@ -102,11 +102,11 @@ class Answer:
                 self.tables.setdefault(table, []).extend(map(self._parse_range, ranges))
             case {"range": int(number), "rows": [*rows]}:
                 self.rows.setdefault(number, {}).update(map(self._parse_row, rows))
-            case {"entries": int(entries), "troubles": [*troubles], "more": int(more)}:
+            case {"entries": int(entries), "troubles": [*problems], "more": int(more)}:
                 self.entries = entries
                 self.more = more
                 self.is_complete = True
-                self.troubles = [self._parse_problem(each) for each in troubles]
+                self.problems = [self._parse_problem(each) for each in problems]
             case _:
                 raise _malformed("answer")
 

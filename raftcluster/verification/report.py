@@ -42,8 +42,8 @@ class NodeFinding:
         """Create the finding from a member's answer, or from the `reason` why there is none."""
         if answer is None:
             return cls(id, name, reason, 0, 0, 0, [], 0)
-        troubles = sorted(answer.troubles, key=lambda each: (each.where, each.key or b""))
-        return cls(id, name, "", answer.index, answer.count, answer.entries, troubles, answer.more)
+        problems = sorted(answer.problems, key=lambda each: (each.where, each.key or b""))
+        return cls(id, name, "", answer.index, answer.count, answer.entries, problems, answer.more)
 
 
 @dataclass(frozen=True)

@@ -32,7 +32,7 @@ from raftcluster.verification.answer import LOG, ROW_DIGEST_BYTES, TABLES, KeyRa
 
 VERIFY_SHARE: Final = 0.5
 """Fraction of one CPU core that checking the tables may use."""
-VERIFY_TROUBLES: Final = 100
+VERIFY_PROBLEMS: Final = 100
 """Maximum number of problems, such as damaged rows, that a node lists. The rest are only counted."""
 
 
@@ -195,7 +195,7 @@ def check_image(
         entries = scrub_log()
     except StorageFailed as error:
         damage.add(LOG, None, error.message)
-    yield {"entries": entries, "troubles": [list(each) for each in damage.troubles], "more": damage.more}
+    yield {"entries": entries, "troubles": [list(each) for each in damage.problems], "more": damage.more}
 
 
 def _wanted_rows(
@@ -251,14 +251,14 @@ def _inspect(table: str, rows: Sequence[Row], inspectors: Mapping[str, Inspect],
 
 
 class _Damage:
-    """The first `VERIFY_TROUBLES` problems found, and a count of the rest."""
+    """The first `VERIFY_PROBLEMS` problems found, and a count of the rest."""
 
     def __init__(self) -> None:
-        self.troubles: list[Trouble] = []
+        self.problems: list[Trouble] = []
         self.more = 0
 
     def add(self, where: str, key: bytes | None, text: str) -> None:
-        if len(self.troubles) < VERIFY_TROUBLES:
-            self.troubles.append(Trouble(where, key, text[:_TEXT_CHARACTERS].encode("utf-8", "replace").decode()))
+        if len(self.problems) < VERIFY_PROBLEMS:
+            self.problems.append(Trouble(where, key, text[:_TEXT_CHARACTERS].encode("utf-8", "replace").decode()))
         else:
             self.more += 1

@@ -115,7 +115,7 @@ def test_verify_reports_which_rows_are_corrupt_on_which_node(cluster: Cluster, t
         ]
         assert report.rows[0].nodes["mx2"] is None
         assert report.rows[0].nodes["mx0"] == report.rows[0].nodes["mx1"]
-        assert [(each.name, trouble.where, trouble.key) for each in report.nodes for trouble in each.troubles] == [
+        assert [(each.name, problem.where, problem.key) for each in report.nodes for problem in each.troubles] == [
             ("mx2", "greylist.expiry", cut)
         ]
         with pytest.raises(Damaged, match=r"config\.values, greylist\.expiry, greylist\.records of mx2"):
@@ -211,9 +211,9 @@ def test_verify_detects_log_corruption_on_a_running_node(cluster: Cluster) -> No
             at = found.find(b"in the haystack", at + 1)
     report = cluster.nodes[2].verify()
     assert {state for each in report.tables for state in each.nodes.values()} == {EQUAL}
-    (trouble,) = report.nodes[1].troubles
-    assert trouble.where == "log"
-    assert "fails its checksum" in trouble.text
+    (problem,) = report.nodes[1].troubles
+    assert problem.where == "log"
+    assert "fails its checksum" in problem.text
     assert report.verdict == "damaged"
     assert report.nodes[0].troubles == report.nodes[2].troubles == []
 

@@ -106,7 +106,7 @@ def test_replicas_with_different_checkpoints_compare_equal() -> None:
         "history.rows": {"equal"},
     }
     assert {answer.tables["history.rows"][-1].rows for answer in answers.values()} == {31}, "20, 10 and the mark's"
-    assert all(answer.entries > 30 and not answer.troubles for answer in answers.values())
+    assert all(answer.entries > 30 and not answer.problems for answer in answers.values())
 
 
 def test_corrupt_row_on_one_replica_is_detected() -> None:
@@ -123,7 +123,7 @@ def test_corrupt_row_on_one_replica_is_detected() -> None:
         each.table: [n for n, state in each.nodes.items() if state != "equal"] for each in compare_tables(answers, [])
     }
     assert odd == {"engine.ring": ["n3"], "history.rows": ["n2"]}
-    assert [(each.where, each.key) for each in answers["n3"].troubles] == [("engine.ring", cut)]
+    assert [(each.where, each.key) for each in answers["n3"].problems] == [("engine.ring", cut)]
     wanted = differing(list(answers.values()))
     rows = compare_rows(wanted, replicas.round(wanted, MARK[::-1]), 4_096)
     assert [(each.table, each.key, each.odd) for each in rows] == [
