@@ -1,13 +1,13 @@
-"""The deployment artifact: a wheelhouse with this package, its dependencies and Python, identified by one hash.
+"""The deployment artefact: a wheelhouse with this package, its dependencies and Python, identified by one hash.
 
-    FOLDER/SHA256SUMS               for `sha256sum -c`; its own SHA-256 is the artifact's hash
+    FOLDER/SHA256SUMS               for `sha256sum -c`; its own SHA-256 is the artefact's hash
     FOLDER/wheels/*.whl
     FOLDER/wheels/python-*.tar.gz   the interpreter, with the tags of a wheel in its name
 
-Equal hashes mean identical software: a host verifies the artifact's hash and the files' checksums before it runs
-anything from the artifact, and installs only from these files.
+Equal hashes mean identical software: a host verifies the artefact's hash and the files' checksums before it runs
+anything from the artefact, and installs only from these files.
 
-`artefact_build` makes an artifact.
+`artefact_build` makes an artefact.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _NAME: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Wheel:
-    """One file in an artifact: a wheel, or the archive of the interpreter, whose project is `python`."""
+    """One file in an artefact: a wheel, or the archive of the interpreter, whose project is `python`."""
 
     name: str
     sha256: str
@@ -133,13 +133,13 @@ def can_run(wheel: Wheel, architecture: str, *, is_musl: bool = False, glibc: in
 
 
 def seal(folder: Path) -> Artefact:
-    """Write SHA256SUMS for the wheels in `folder`, and return the artifact. May raise `Refusal` or `OSError`."""
+    """Write SHA256SUMS for the wheels in `folder`, and return the artefact. May raise `Refusal` or `OSError`."""
     (folder / SUMS).write_text(Artefact(folder, list_wheels(folder)).sums, encoding="utf-8")
     return read(folder)
 
 
 def read(folder: Path) -> Artefact:
-    """Read and verify the artifact in `folder`. Raises `Refusal` if it is invalid or was modified."""
+    """Read and verify the artefact in `folder`. Raises `Refusal` if it is invalid or was modified."""
 
     def invalid(reason: str) -> Refusal:
         return Refusal(f"the artefact {reason}", subject=str(folder), remedy=f"in place of {folder}, {_REBUILD}")
@@ -162,7 +162,7 @@ def read(folder: Path) -> Artefact:
 
 
 def installed_from() -> Path | None:
-    """Return the artifact directory from which a push or the Debian package installed the running raftcluster.
+    """Return the artefact directory from which a push or the Debian package installed the running raftcluster.
 
     Returns None if raftcluster was installed some other way.
     """
@@ -171,16 +171,16 @@ def installed_from() -> Path | None:
 
 
 def running() -> str:
-    """Return the hash of the artifact that raftcluster is running from, without verifying the wheels.
+    """Return the hash of the artefact that raftcluster is running from, without verifying the wheels.
 
-    Returns "" if raftcluster was not installed from an artifact.
+    Returns "" if raftcluster was not installed from an artefact.
     """
     folder = installed_from()
     return "" if folder is None else hashlib.sha256((folder / SUMS).read_bytes()).hexdigest()
 
 
 def list_wheels(folder: Path) -> tuple[Wheel, ...]:
-    """Return the wheels of the artifact in `folder`, which need not be sealed yet."""
+    """Return the wheels of the artefact in `folder`, which need not be sealed yet."""
     files = sorted((folder / WHEELS).iterdir())
     if sum(each.stat().st_size for each in files) > ARTEFACT_BYTES:
         raise Refusal(
@@ -197,7 +197,7 @@ def list_wheels(folder: Path) -> tuple[Wheel, ...]:
 
 
 def _content(file: Path, most: int) -> bytes:
-    """Read an artifact file of at most `most` bytes. May raise `Refusal` or `OSError`."""
+    """Read an artefact file of at most `most` bytes. May raise `Refusal` or `OSError`."""
     with open_file(file) as opened:
         try:
             return read_limited(opened, most, _REBUILD, str(file))

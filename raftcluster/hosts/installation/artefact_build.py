@@ -1,4 +1,4 @@
-"""Builds the deployment artifact: the running raftcluster and Python, and the wheels of the dependencies.
+"""Builds the deployment artefact: the running raftcluster and Python, and the wheels of the dependencies.
 
 `own_wheel` packs raftcluster and its engine, and `own_python` the interpreter. pip fetches the other dependencies in
 the versions that are installed here. Timestamps are fixed, so the same program, versions and build tools produce the
@@ -44,9 +44,9 @@ _SYSTEMS: Final = (*(f"manylinux_2_{minor}" for minor in range(GLIBC, 16, -1)), 
 
 
 def build(folder: Path) -> Artefact:
-    """Build an artifact in `folder`, which must be empty or missing. Blocks on pip. Raises `Refusal` on failure.
+    """Build an artefact in `folder`, which must be empty or missing. Blocks on pip. Raises `Refusal` on failure.
 
-    If raftcluster is running from an artifact, the result is a copy of that one.
+    If raftcluster is running from an artefact, the result is a copy of that one.
     """
     if exists(folder) and any(folder.iterdir()):
         raise Refusal(
@@ -67,14 +67,14 @@ def build(folder: Path) -> Artefact:
                 own_python.pack(folder / WHEELS, patchelf, Path(scratch, "python"))
         return seal(folder)
     except BaseException:
-        shutil.rmtree(folder / WHEELS, ignore_errors=True)  # A retry would take the rest for a damaged artifact.
+        shutil.rmtree(folder / WHEELS, ignore_errors=True)  # A retry would take the rest for a damaged artefact.
         raise
 
 
 def given_or_built(given: Path | None, folder: Path) -> Artefact:
-    """Return the artifact to install: the one at `given`, or else the one that raftcluster is running from.
+    """Return the artefact to install: the one at `given`, or else the one that raftcluster is running from.
 
-    If neither is available, a new artifact is built in `folder`.
+    If neither is available, a new artefact is built in `folder`.
     """
     source = given or installed_from()
     return read(source) if source is not None else build(folder)
@@ -122,7 +122,7 @@ def _installed_versions(requirements: Iterable[str], extras: Iterable[str]) -> d
 def _replace_wheels_for_new_systems(folder: Path) -> None:
     """Replace each wheel that needs a newer glibc than hosts may have, if its project has published another.
 
-    Otherwise the artifact still serves newer hosts. The others are refused before they are changed.
+    Otherwise the artefact still serves newer hosts. The others are refused before they are changed.
     """
     machine = platform.machine()
     options = ["--no-deps", "--only-binary=:all:", f"--dest={folder / WHEELS}"]

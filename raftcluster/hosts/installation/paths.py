@@ -1,8 +1,8 @@
 """The layout of an installation on a host, and its generated files: the systemd unit and two scripts.
 
-PREFIX/releases/ID/SHA256SUMS, wheels/   the artifact; ID is a prefix of its hash
-PREFIX/releases/ID/python/               the interpreter, unpacked from the artifact
-PREFIX/releases/ID/venv/                 installed from the artifact; `installed` appears next to it when complete
+PREFIX/releases/ID/SHA256SUMS, wheels/   the artefact; ID is a prefix of its hash
+PREFIX/releases/ID/python/               the interpreter, unpacked from the artefact
+PREFIX/releases/ID/venv/                 installed from the artefact; `installed` appears next to it when complete
 PREFIX/current -> releases/ID            the active release: upgrades and rollbacks replace this link
 PREFIX/bin -> current/venv/bin
 PREFIX/supervise                         runs the node under a supervisor other than systemd, as root

@@ -1,4 +1,4 @@
-"""`Rollout`, which installs an artifact on several hosts concurrently and turns them into nodes.
+"""`Rollout`, which installs an artefact on several hosts concurrently and turns them into nodes.
 
 The progress of a push is not recorded anywhere. Each push compares the hosts with the desired state and runs the
 missing steps (see `plan`), so it also completes an interrupted push.
@@ -105,7 +105,7 @@ class Work:
     status: dict[str, Any] = field(default_factory=dict)
     """The node's status as of the `VERIFY` step. Empty until that step has succeeded."""
     keeps_program: bool = False
-    """Whether the host goes on with the program that it has, in place of the artifact."""
+    """Whether the host goes on with the program that it has, in place of the artefact."""
     is_founder: bool = False
     """Whether the host creates the cluster."""
 
@@ -125,7 +125,7 @@ class Work:
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """The installation of one artifact on several hosts.
+    """The installation of one artefact on several hosts.
 
     An error stops the work on the affected host, and is stored in its `Work.error`.
     """
@@ -157,7 +157,7 @@ class Rollout:
             self.say(receiving[0], f"warning: {NO_EXTENSION}")
 
     def prepare(self, works: Sequence[Work], *, switch: bool = True) -> None:
-        """Install the artifact on each host. If `switch` is false, the previous release stays active."""
+        """Install the artefact on each host. If `switch` is false, the previous release stays active."""
         steps = _PREPARATION if switch else _PREPARATION[:-1]
         self._each(works, lambda work: self.run_steps(work, steps))
 
@@ -181,7 +181,7 @@ class Rollout:
         self._each(works, finish)
 
     def start_together(self, works: Sequence[Work]) -> None:
-        """Make the artifact the active release of each node, start them all, and then verify them."""
+        """Make the artefact the active release of each node, start them all, and then verify them."""
         self._each(works, lambda work: self.run_steps(work, (InstallStep.SWITCH, InstallStep.START)))
         self._each(works, lambda work: self.run_steps(work, (InstallStep.VERIFY,)))
 

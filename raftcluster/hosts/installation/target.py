@@ -33,7 +33,7 @@ class InstalledState:
     begun: bool = False
     """Whether an earlier push has touched this host."""
     copied: str = ""
-    """The hash of the host's copy of this artifact, or "" if it is missing."""
+    """The hash of the host's copy of this artefact, or "" if it is missing."""
     installed: bool = False
     arranged: str = ""
     """The digest of the generated files on the host (see `HostPaths.digest`)."""
@@ -58,7 +58,7 @@ class InstalledState:
     version: str = ""
     """The version of the adopted program, or else of the active release."""
     active_hash: str = ""
-    """The hash of the artifact from which that program or release was installed, if any."""
+    """The hash of the artefact from which that program or release was installed, if any."""
     unused: str = ""
     """The path of a `raftcluster` that no push has installed, and that is not adopted."""
     other_directory: str = ""
@@ -204,7 +204,7 @@ class TargetHost:
 
 
 def packed(artefact: Artefact) -> str:
-    """Return the artifact as a base64-encoded tar file, because `Shell` only carries text."""
+    """Return the artefact as a base64-encoded tar file, because `Shell` only carries text."""
     files = {SUMS: artefact.sums.encode()}
     files |= {f"{WHEELS}/{each.name}": artefact.file(each).read_bytes() for each in artefact.wheels}
     memory = io.BytesIO()

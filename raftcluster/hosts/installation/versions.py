@@ -16,8 +16,8 @@ def check_versions(works: Sequence[Work], statuses: Iterable[Mapping[str, Any]],
     Args:
         works: The hosts, after `Rollout.look`.
         statuses: The statuses of running members. They show the versions of members that the operator has not named.
-        pushed: The version of the artifact.
-        upgrade: Whether the artifact replaces the program of the hosts' nodes.
+        pushed: The version of the artefact.
+        upgrade: Whether the artefact replaces the program of the hosts' nodes.
     """
     versions: list[tuple[str, object]] = [
         (row["name"], row.get("version")) for status in statuses for row in status["members"] if row["linked"]
