@@ -74,7 +74,10 @@ class Outbox:
         return not self._pending.keys().isdisjoint(ids) or not self._operation_of.keys().isdisjoint(ids)
 
     def join(self, request_id: bytes, on_answer: Answer) -> bool:
-        """Add `on_answer` as a waiter for the pending operation or command `request_id`, or return False."""
+        """Add `on_answer` as a waiter for the pending operation or command `request_id`.
+
+        Returns False if there is none.
+        """
         operation_id = self._operation_of.get(request_id, request_id)
         pending = self._pending.get(operation_id)
         if pending is None:

@@ -155,9 +155,8 @@ def test_retry_after_the_result_is_evicted_is_not_applied_twice(node: Node) -> N
     node._replica.applier._ring._capacity = 4
     set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
-        node._runtime.propose(
-            "counter", "a", id=REQUEST_ID, deadline=0.1
-        )  # As the library does with an id that it draws.
+        # As the library does with an id that it draws.
+        node._runtime.propose("counter", "a", id=REQUEST_ID, deadline=0.1)
     set_health(node, "ok")
     for _ in range(10):
         node.propose("counter", "b")

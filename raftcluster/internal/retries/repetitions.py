@@ -22,7 +22,7 @@ class _KeepsResults(Protocol):
 
 
 def is_repetition(host: Host, request_id: bytes | None = None) -> bool:
-    """Return True if a command with the request id `request_id` would be answered without being executed.
+    """Return True if a command with this `request_id` would be answered without being executed.
 
     `request_id` defaults to the id of the next command. Returns False if there is no id, or if `host` cannot look up
     results.

@@ -190,8 +190,10 @@ def test_replicating_a_new_message_does_not_rescan_old_ones(cluster: Cluster, mo
     wait_until_ready(*cluster)
     asked, contains = set[str](), MessageStore.__contains__
     monkeypatch.setattr(
-        MessageStore, "__contains__", lambda self, message_id: asked.add(message_id) or contains(self, message_id)
-    )  # type: ignore[func-returns-value]
+        MessageStore,
+        "__contains__",
+        lambda self, message_id: asked.add(message_id) or contains(self, message_id),  # type: ignore[func-returns-value]
+    )
     ids.append(hold(cluster[2], "last"))
     wait_for_copies(cluster, *ids)
     assert ids[-1] in asked
