@@ -96,7 +96,7 @@ LEFT_OUT = {
         quarantine: search_forward
     """),
     "It is an operator's procedure, with preconditions and waits of its own.": _paths("""
-        : backup bury destroy give_up_vote logs transfer verify watch_status
+        : backup bury destroy give_up_vote inventory logs transfer verify watch_status
         : desk_links revoke_web_tokens web_token withdraw_desk_link
         backups: schedule
         certs: abort export progress rotate verify wait
