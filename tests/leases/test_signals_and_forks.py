@@ -28,7 +28,7 @@ def test_interrupted_acquire_does_not_leak_the_lease(
 ) -> None:
     name = f"{interruption.__name__}/{step}"
     lease = node.lease(name, seconds=600)
-    owner = {"propose": lease._host, "_start": lease, "wait": lease._lines}[step]
+    owner = {"propose": lease._host, "_start": lease, "wait": lease._wait_queues}[step]
     original = getattr(owner, step)
     pending = [interruption]
 

@@ -42,7 +42,7 @@ def endless_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", FOREVER)
     monkeypatch.setattr(uploads, "PEERS_SECONDS", FOREVER)
     monkeypatch.setattr(lists_api, "PEERS_SECONDS", FOREVER)
-    monkeypatch.setitem(lists_api.ListUploads.put_part.__kwdefaults__, "deadline", FOREVER)
+    monkeypatch.setitem(lists_api.ListsBackend.put_part.__kwdefaults__, "deadline", FOREVER)
 
 
 @pytest.fixture(autouse=True)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster import Client, Mail, MissingPrivilege, Node, Unavailable, Worker, WorkerServer
+from raftcluster.assembly.client import CommandLineClient
 from raftcluster.calls import protocol
 from raftcluster.lifecycle import host_teardown
 from raftcluster.server import call_server
@@ -77,8 +78,9 @@ def test_client_refuses_an_outdated_node(node, tmp_path, monkeypatch):
             with pytest.raises(Unavailable, match=r"before 2\.0.*restart the node.*to 2\.0 first, or stop "):
                 call()
         # The node is running, so `destroy --this-host` must neither wait for it to exit nor go on without it.
+        destruction = CommandLineClient(server.path).host_destruction()
         with pytest.raises(Unavailable, match=r"before 2\.0.*run this command again"):
-            host_teardown.call_if_running(tmp_path, lambda: client.teardown._destroy_this_host("", dry_run=True))
+            host_teardown.call_if_running(tmp_path, lambda: destruction.destroy_this_host("", dry_run=True))
     assert node.config.keys() == []
 
 
