@@ -69,4 +69,4 @@ if TYPE_CHECKING:
     from raftcluster.objects.watch import Change as Change
     from raftcluster.objects.watch import Watch as Watch
 else:
-    __getattr__, __dir__ = lazy.attach()
+    __getattr__, __dir__ = lazy.attach(together=True)

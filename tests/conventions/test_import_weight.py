@@ -109,6 +109,25 @@ with Worker(sys.argv[1], timeout=60) as worker:
     quarantine.discard_many([held])
 print(*[name for name in sys.modules.keys() - before if name.startswith(("raftcluster", "asyncio"))])
 """
+CONFINED_WORKER = """
+import sys
+from importlib.machinery import PathFinder
+from pathlib import Path
+import webencodings  # The library imports it only when it reads a file.
+from raftcluster import Worker, objects
+
+class Visits(objects.Counter, name="visits"): ...
+
+with Worker(sys.argv[1], timeout=60) as worker:
+    lists, records = worker.greylist.lists, worker.greylist.records
+    sys.meta_path.remove(PathFinder)  # As after a chroot, no further module's file can be found.
+    file = Path(sys.argv[2])
+    file.write_text("192.0.2.0/24\\n")
+    lists.load(file, about="client")
+    file.write_text("".join(records.export()))
+    records.load(file)
+    print(len(lists.files()), objects.named.__name__, objects.QueueFull.__name__)
+"""
 COMMAND = """
 import atexit, sys
 from raftcluster.cli.entry import run
@@ -156,6 +175,14 @@ def test_blocking_calls_of_a_worker_resolve_no_lazy_import(tmp_path: Path) -> No
         command = [sys.executable, "-c", BLOCKING_WORKER, tmp_path / "w"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert (done.returncode, done.stdout.split()) == (0, []), done.stderr
+
+
+@pytest.mark.usefixtures("real_nodes")
+def test_worker_that_has_read_the_rare_parts_needs_no_further_module(tmp_path: Path) -> None:
+    with Cluster(1, replay=False) as cluster:
+        command = [sys.executable, "-c", CONFINED_WORKER, cluster.worker(0).path, tmp_path / "file"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.stdout.split() == ["1", "named", "QueueFull"], done.stderr
 
 
 @pytest.mark.usefixtures("real_nodes")
