@@ -57,6 +57,7 @@ class Handover:
         self._is_enabled = False
         self._postponing_since: float | None = None
         self._listeners: dict[str, list[Socket]] = {}
+        self._cleanups: dict[str, Callable[[], None]] = {}
         self._shared: dict[str, Any] = {}
         self._former_servers: list[FormerServer] = []
 
@@ -115,6 +116,10 @@ class Handover:
         """Return True if clients can still connect to `address` after its server has closed."""
         return address in self._listeners
 
+    def on_release(self, address: str, cleanup: Callable[[], None]) -> None:
+        """Call `cleanup` when `address` is no longer kept. It replaces that of an earlier server at this address."""
+        self._cleanups[address] = cleanup
+
     def shared[T](self, name: str, create: Callable[[], T]) -> T:
         """Return the object that an earlier server has shared under `name`, or else share a new one."""
         if not self._is_enabled:
@@ -171,6 +176,8 @@ class Handover:
             for each in self._listeners.popitem()[1]:
                 each.close()
         self._close_servers()
+        while self._cleanups:
+            self._cleanups.popitem()[1]()
 
     def _mark_socket_files(self, *, is_starting_over: bool) -> None:
         for path in filter(os.path.isabs, self._listeners):

@@ -58,6 +58,7 @@ class SocketFile:
         self._jobs = jobs
         self._keeps_folder = keeps_folder
         self._handover = handover or Handover()
+        self._is_closed = False
         self._own: _FileId | None = None
         self._last_seen: _FileId | None = None
 
@@ -65,6 +66,7 @@ class SocketFile:
         """Return the first listener, which is non-blocking. Raises `OSError`, or whatever `set_rights` raises."""
         self._folder = _file_id(os.path.dirname(self._absolute))
         (listener,) = self._handover.listen(self._absolute, lambda: [self._new_listener()])
+        self._handover.on_release(self._absolute, self._delete_if_unused)  # No next server may come to delete it.
         self._own = self._own or _file_id(self._absolute)  # The file of a kept listener.
         self._job = Job(self._jobs, f"the socket {self._path} is gone and cannot be recreated")
         return listener
@@ -103,8 +105,12 @@ class SocketFile:
     def close(self) -> None:
         """Delete the file, unless another program or the next server uses it. Call this before closing the listener."""
         self._job.close()
+        self._is_closed = True
+        self._delete_if_unused()
+
+    def _delete_if_unused(self) -> None:
         with suppress(FileNotFoundError, PermissionError):  # The next startup removes a stale socket.
-            if _file_id(self._absolute) == self._own and not self._handover.keeps(self._absolute):
+            if self._is_closed and _file_id(self._absolute) == self._own and not self._handover.keeps(self._absolute):
                 os.unlink(self._absolute)
 
     def _check_folder(self) -> None:
