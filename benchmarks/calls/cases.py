@@ -331,8 +331,8 @@ _REASONS: Final = {
         notifications follow, serve""",
     "It needs other hosts or programs, or looks at this host's installation.": """
         greylist.renew_exemptions, greylist exemptions renew,
-        teardown.plan, teardown.progress, add, artefact, discover, greylist move-in, postfix check, postfix lines,
-        preflight, push, setup, web revoke, web token, web withdraw""",
+        teardown.plan, teardown.progress, artefact, discover, greylist move-in, inspect, postfix check,
+        postfix lines, preflight, push, setup, web revoke, web token, web withdraw""",
     "It is timed through the calls that are built on it.": """
         propose, query, submit, submit_many, greylist.submit, greylist.submit_many, quarantine.capture""",
     "It would remove the data that the other calls are timed with.": """

@@ -74,7 +74,7 @@ LISTED_IN_MAIL: Final = 50
 LISTED_ON_PAGE: Final = 200
 NAMED_IN_LOG: Final = 20
 TEXT_CHARACTERS: Final = 100
-ATOM: Final = r"(?:(?!=\?)[0-9A-Za-z_#$&'*+/=?^`{|}~-]|[^\s\x00-\x9f\ufffd])+"
+ATOM: Final = r"(?:(?!=\?)[0-9A-Za-z_#$&'*+/=?^\x60{|}~-]|[^\s\x00-\x9f\ufffd])+"
 LOCAL_PART: Final = re.compile(rf"{ATOM}(?:\.{ATOM})*")
 """Senders choose the recipient. With quotes, `%` or `!` in it, Postfix could route the digest to somebody else.
 

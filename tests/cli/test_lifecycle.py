@@ -103,7 +103,9 @@ def test_cluster_can_be_managed_from_init_to_destroy(tmp_path: Path) -> None:
 
         mx4.kill()
         assert [row["reached"] for row in mx1.json_output("destroy", "--dry-run")] == [True, True, False]
-        mx2.output("destroy", "--confirm", "mail", "--every-node", "--reason", "the end of the story")
+        destroyed = mx2.run("destroy", "--confirm", "mail", "--every-node", "--reason", "the end of the story")
+        assert destroyed.returncode == 12
+        assert "may still have its data and keys: mx4" in destroyed.stderr
         assert [mx1.wait_for_exit(), mx2.wait_for_exit()] == [0, 0]
         assert not mx1.directory.exists()
         assert not mx2.directory.exists()

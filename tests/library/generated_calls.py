@@ -71,8 +71,8 @@ def _entry(pattern: str, comment: str = "") -> dict[str, str]:
     return {"effect": "allow", "kind": "sender", "pattern": pattern, "comment": comment}
 
 
-_FLAGS = "acknowledged again authenticated exact malware opted_in_only replace spf_pass"
-_NUMBERS = "amount expect_revision first limit look_at number position priority revision second"
+_FLAGS = "acknowledged again authenticated banned exact malware opted_in_only replace spf_pass"
+_NUMBERS = "amount expect_claims expect_revision first limit look_at number position priority revision second"
 _TEXTS = "action author category comment consumer helo item message_id name reason reference source subject text"
 VALUES: dict[str, list[Any]] = {
     **{name: [False, True] for name in _FLAGS.split()},

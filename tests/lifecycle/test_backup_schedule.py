@@ -15,7 +15,7 @@ from raftcluster.cli.main import main
 from raftcluster.internal import limits
 from raftcluster.lifecycle.backup import schedule
 from raftcluster.lifecycle.backup.interface import DAY
-from raftcluster.lifecycle.backup.schedule import KEY, ScheduledBackups
+from raftcluster.lifecycle.backup.schedule import KEY, BackupScheduler
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.parts import backend_of
@@ -33,7 +33,7 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.slow
 def test_newest_backups_are_kept_across_failures_and_restarts(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now, folder = 1_893_456_000, data.parent / "backups"  # 2030-01-01
-    monkeypatch.setattr("raftcluster.node.node.ScheduledBackups", partial(ScheduledBackups, clock=lambda: now))
+    monkeypatch.setattr("raftcluster.node.node.BackupScheduler", partial(BackupScheduler, clock=lambda: now))
 
     def name(day: int) -> str:
         return f"mx1-{node.cluster_id[:8]}-203001{day:02}T000000Z.mail.backup"

@@ -51,7 +51,7 @@ def test_removal_warns_only_if_the_host_may_not_have_been_told(tmp_path: Path, c
             done = run(cluster.path(0), "members", *command.split())
         assert done.returncode == 0, done.stderr
         assert ("was down or unreachable" in done.stderr) == is_down
-        assert ("Postfix" in done.stderr) == is_down
+        assert ("within 30 days" in done.stderr) == is_down
 
 
 @pytest.mark.slow

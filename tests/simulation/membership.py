@@ -67,17 +67,7 @@ class Membership:
         disabled: Collection[str],
     ) -> None:
         self._scheduler, self._checker, self.founder = scheduler, checker, founder
-        self.reconcilers = {
-            name: Reconciler(
-                process,
-                self,
-                disabled,
-                prepare_report=lambda: True,
-                on_removed=lambda: None,
-                on_renamed=lambda name: None,
-            )
-            for name, process in processes.items()
-        }
+        self.reconcilers = {name: Reconciler(process, self, disabled) for name, process in processes.items()}
         self.dates = {1: EPOCH_MS}
         """Generation -> the wall clock of its minter."""
         self.certified: dict[tuple[int, str], bytes] = {}

@@ -37,10 +37,10 @@ from raftcluster.internal.machines.absence import look_up
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
-from raftcluster.mail.files import postfix
+from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack, with_text
 from raftcluster.mail.files.interface import SharedFilesInterface
-from raftcluster.mail.files.limits import FILES, FILES_WAIT_SECONDS
+from raftcluster.mail.files.limits import FILES_WAIT_SECONDS
 from raftcluster.mail.files.results import FileChange, FileRow, HostResult, Outcome
 from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.usage import Use, check_usable, find_uses
@@ -248,10 +248,10 @@ class SharedFiles(SharedFilesInterface):
     def _check_room(self, key: str, size: int) -> None:
         # Keys with invalid names are never written, so they do not count toward the limits.
         keys = [each for each in self._keys() if each != key and is_name(shared_key(each).removeprefix(PREFIX))]
-        keys = keys[:FILES]
+        keys = keys[: limits.FILES]
         others = self._host.query(CONFIG, lambda tables, _: read_sizes(tables, keys))
-        if len(others) >= FILES or sum(others) + size > FILES_BYTES:
-            fault = f"there is room for {FILES} files with {FILES_BYTES // core_limits.MIB} MiB, compressed"
+        if len(others) >= limits.FILES or sum(others) + size > FILES_BYTES:
+            fault = f"there is room for {limits.FILES} files with {FILES_BYTES // core_limits.MIB} MiB, compressed"
             raise Rejected(fault, subject=key, remedy="remove some: see `raftcluster files list`")
 
 

@@ -158,7 +158,9 @@ def test_tables_are_not_written_to_a_directory_with_privileged_postfix_maps(
     (folder.parent / "aliases.db").symlink_to(folder / "a.table.db")
     (tools / "postconf-M").write_text("local unix - n n - - local\nsmtp inet n - n - - smtpd\n")
     settings.write_text(line.format(folder.parent))
-    assert f"{line.split()[0]} names {folder}" in problems(writer, {"a.table": TABLE})["a.table"]
+    problem = problems(writer, {"a.table": TABLE})["a.table"]
+    assert f"{line.split()[0]} names the shared folder" in problem
+    assert str(folder) in problem
     assert not folder.exists()
     settings.write_text(f"alias_maps = hash:{folder}-own/a\nsmtp/inet/virtual_alias_maps = hash:{folder}/a.table\n")
     assert not problems(writer, {"a.table": TABLE})

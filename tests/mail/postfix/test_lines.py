@@ -193,7 +193,7 @@ def test_greylisting_is_not_added_when_a_policy_service_uses_port_10030(tmp_path
         "lines", *POLICY
     )
     assert done.stdout == ""
-    assert "raftcluster greylist move-in" in done.stderr
+    assert "greylist move-in`" in done.stderr
 
 
 def test_setup_instructions_include_restarting_the_content_filter(tmp_path):

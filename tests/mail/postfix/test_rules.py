@@ -208,7 +208,7 @@ smtpd_client_restrictions = check_client_access cidr:$shared/clients.cidr, permi
         (AMAVIS, QUARANTINE, 4, "no service at which a content filter of smtp/inet hands mail back"),
         ("mail_version = 2.10.1", POLICY, 4, "Postfix 2.10.1 is too old"),
         (f"{RECIPIENTS} = permit_mynetwork", POLICY, 4, "`permit_mynetwork` is neither a known restriction"),
-        (f"{RECIPIENTS} = check_policy_service unix:postgrey/socket", POLICY, 4, "raftcluster greylist move-in"),
+        (f"{RECIPIENTS} = check_policy_service unix:postgrey/socket", POLICY, 4, "greylist move-in`"),
         (f"{RECIPIENTS} = warn_if_reject {ASK}", POLICY, 4, "remove warn_if_reject"),
         (f"{RECIPIENTS} = $own\nown = permit_mynetworks, ${RECIPIENTS}", POLICY, 4, "cannot be checked"),
         ("no equals sign", POLICY, 4, "line 4"),

@@ -394,7 +394,7 @@ def test_host_becomes_unready_when_message_replication_falls_behind(
 
 @pytest.mark.nightly
 def test_alarm_says_that_a_removed_host_has_the_only_copy(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster[2].quarantine, "new_id", lambda: "0" * 32)  # A new message would get some time.
+    monkeypatch.setattr(backend_of(cluster[2].quarantine), "new_id", lambda: "0" * 32)  # A new one would get time.
     message_id = hold(cluster[2], "only there")
     wait_for_copies(cluster, message_id)
     for number in range(3):
@@ -411,7 +411,7 @@ def test_alarm_says_that_a_removed_host_has_the_only_copy(cluster: Cluster, monk
 def test_lost_message_raises_an_alarm_without_affecting_readiness(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster[0].quarantine, "new_id", lambda: "0" * 32)  # This is an id of the year 1970.
+    monkeypatch.setattr(backend_of(cluster[0].quarantine), "new_id", lambda: "0" * 32)  # An id of the year 1970.
     message_id = hold(cluster[0], "lost")
     wait_for_copies(cluster, message_id)
     for number in range(3):
@@ -433,7 +433,7 @@ def test_new_node_is_not_ready_until_it_has_fetched_existing_mail(
 ) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
     if is_older:
-        monkeypatch.setattr(cluster[0].quarantine, "new_id", lambda: "0" * 32)
+        monkeypatch.setattr(backend_of(cluster[0].quarantine), "new_id", lambda: "0" * 32)
     with monkeypatch.context() as broken:
         fail_transfers(broken)
         message_id = hold(cluster[0], "on one disk")

@@ -19,7 +19,7 @@ function fill(element, attributes, ...children) {
   return element;
 }
 
-// Returns text with mail addresses. An address stays on one line if it fits, and otherwise breaks before its @ first.
+// Returns text with addresses. An address stays on one line if it fits, and otherwise breaks before its @ first.
 export function addressText(text) {
   const unit = (...parts) => html("span", { class: "unit" }, ...parts);
   const address = (word) => unit(...word.split(/(?=@)/).map((part) => unit(part)));
