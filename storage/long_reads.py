@@ -209,7 +209,7 @@ class LongReads:
             "a backup, copy or verification of the tables was aborted: "
             "the tables' file grows while it is being read, and there is not enough space left",
             subject=str(self._path),
-            remedy="free space on that disk, and try again",
+            remedy=f"free space on that disk, which holds {self._path}, and try again",
         )
 
     def _stalled(self, seconds: float, grown_bytes: int) -> Unavailable:

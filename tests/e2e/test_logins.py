@@ -114,7 +114,7 @@ def test_password_login_succeeds_even_if_tmpdir_is_noexec(site: SshSite) -> None
     env, program = ["env", "-u", "XDG_RUNTIME_DIR", "TMPDIR=/mnt"], [sys.executable, "-c", WITH_PASSWORD]
     assert site.admin.output_of(*env, "HOME=/root", *program, stdin=PASSWORD).strip() == USER
     assert (
-        "no program can be written and run in /mnt"
+        "no program can be written and run in a temporary folder"
         in site.admin.run(*env, "HOME=/mnt", *program, stdin=PASSWORD).stderr
     )
 
