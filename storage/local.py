@@ -21,7 +21,7 @@ VALUES: Final = "values"
 
 
 class LocalDatabase:
-    """The files of a `LocalStore`. Whoever creates it also closes it."""
+    """The files of a `LocalStore`. Its creator must close it."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -249,24 +249,22 @@ class ClusterSteps:
     def _has_stopped(self) -> bool:
         return self._node.api.closed or isinstance(self._node.api.failure, Removed)
 
-    def _overrule(self, obstacle: RaftclusterError, *, is_confirmed: bool) -> None:
+    def _overrule(self, cause: RaftclusterError, *, is_confirmed: bool) -> None:
         """Raise an error unless this host may leave although its cluster has not let it go."""
         node = self._node
         view, _ = read_own_view(node)
         if view.destruction is not None and is_endorsed(view.chain_voters(), view.destruction.signatures):
             # It ends without any other host, and a division of the held mail that is cut short leaves duplicates.
-            raise InProgress(
-                "the cluster is still ending", subject=node.api.name, remedy="repeat the step"
-            ) from obstacle
+            raise InProgress("the cluster is still ending", subject=node.api.name, remedy="repeat the step") from cause
         if not is_confirmed:
             cluster = node.metadata["cluster"]
             text = (
-                f"cluster {cluster} cannot let {node.api.name} go now: {obstacle.message}. If the host leaves anyway, "
+                f"cluster {cluster} cannot let {node.api.name} go now: {cause.message}. If the host leaves anyway, "
                 "there are two separate clusters, which may both have the same held messages and jobs"
             )
             remedy = "to leave anyway, confirm with the name of the cluster"
-            raise rejected("not-confirmed", text, subject=cluster, remedy=remedy) from obstacle
-        log_progress(f"warning: this host leaves without the consent of its cluster: {obstacle.message}")
+            raise rejected("not-confirmed", text, subject=cluster, remedy=remedy) from cause
+        log_progress(f"warning: this host leaves without the consent of its cluster: {cause.message}")
 
     def _tell_cluster(self, *, is_confirmed: bool, reason: str, author: str) -> None:
         """Have the cluster let this host go. An election, or another change of the members, is waited out."""

@@ -143,7 +143,7 @@ def examine(
     """Run the preflight checks, which look for problems that would prevent hosts from becoming nodes.
 
     The arguments are the same as for `browse`. Each host briefly listens on the cluster port, so that the others can
-    try to connect. A standalone node in `directory`, which has no other member, is no obstacle. Changes nothing. May be
+    try to connect. A standalone node in `directory`, which has no other member, is accepted. Changes nothing. May be
     called from any thread, and blocks on SSH.
 
     Returns:

@@ -75,7 +75,7 @@ def check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying
 
 
 def remove_firewall(old: Mapping[str, Any]) -> None:
-    """Delete the firewall table of the stopped member `old`. If that node runs again, it creates the table anew.
+    """Delete the firewall table of the stopped member `old`. If that node runs again, it recreates the table.
 
     The table would drop the packets of the new cluster's members, beginning with their trial of this host's address.
     """

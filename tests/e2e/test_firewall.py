@@ -114,7 +114,7 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     eventually(lambda: not connects(four, UNINVITED, 2))
     eventually(lambda: connects(four, 1, 2))
 
-    # A member that runs at its removal is a stranger within seconds.
+    # A member that runs at its removal is blocked within seconds.
     first.output_of("members", "remove", "mx2")
     seconds = eventually(lambda: kernel_table(four, 1, table).invited.get(four.address(2)))
     assert seconds <= RUNNING_REMOVED_SECONDS

@@ -233,7 +233,7 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
     assert (code, listed["error"]["code"]) == (16, "mixed-realms")
     assert "mx3.test: EXAMPLE.ORG; mx2.test: standalone" in said
 
-    # A standalone node is no obstacle, and this host is skipped.
+    # A standalone node is accepted, and this host is skipped.
     two.output_of(COMMAND, "init", "--name", "lab", "--node", "mx2.test", "--no-firewall")
     one.write(f"{KEYS}/known_hosts", ssh.known({name: site.keys[name] for name in ("mx2.test", "mx3.test")}))
     code, report, said = site.command("preflight", "mx2.test", "mx3.test", "mx4.test", "nowhere.test")

@@ -294,7 +294,7 @@ class MemberAddresses:
 
     def keep_removed(self, seconds_by_node: Mapping[str, int], now: int) -> None:
         """Begin the limited admission of removed members. Call this before `update` forgets their addresses."""
-        current = self.addresses()  # A host that has joined again is a member, and its next removal counts anew.
+        current = self.addresses()  # A host that has joined again is a member, and its next removal counts again.
         self.removed = {address: end for address, end in self.removed.items() if end > now and address not in current}
         for node, seconds in seconds_by_node.items():
             for address in (*self.named.get(node, ()), *self.seen.get(node, ())):
