@@ -44,7 +44,7 @@ class Reconnector(Background):
         on_link: Callable[[PeerConnection], None],
         refusals: RefusalCounter,
         seed: int,
-        label: Callable[[], str] | None = None,
+        label: Callable[[], str],
         *,
         delay: float = 0.0,
         turns: DialTurns | None = None,
@@ -61,7 +61,7 @@ class Reconnector(Background):
         self._peer_dials_first_until = time.monotonic() + delay
         # The current link, if the peer opened it.
         self._accepted: PeerConnection | None = None
-        self._label = label or (lambda: node_id)
+        self._label = label
         self.node_id = node_id
         self._dial = dial
         self._on_link = on_link

@@ -11,11 +11,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
-from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode
 from tests.support import checkout
+from tests.support.builders import make_resolver
 from tests.support.helpers import eventually
 from tests.support.name_server import NameServer
 
@@ -80,6 +80,6 @@ def test_resolver_reaches_a_link_local_name_server_with_a_zone_id(hosts: Hosts) 
     with hosts.inside(1), NameServer(host="fe80::53%lo") as server:
         server.add("short.test", "TXT", '"one datagram"')
         server.add("long.test", "TXT", *(f'"{number:0200}"' for number in range(10)))  # This answer needs TCP.
-        resolver = CachingResolver(Nameservers.of(server.address))
+        resolver = make_resolver(Nameservers.of(server.address))
         assert asyncio.run(resolver.query("short.test", "TXT")) == ["one datagram"]
         assert len(asyncio.run(resolver.query("long.test", "TXT"))) == 10

@@ -28,11 +28,11 @@ from raftcluster.membership.trust.generations import (
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.handshake import JOIN
-from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import TlsStream
 from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, MembershipNode, port
 from tests.support.helpers import eventually
 from tests.support.hierarchy import CertificateForger
+from tests.support.meshes import make_mesh
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -233,7 +233,7 @@ def test_removal_notice_with_an_untrusted_certificate_is_ignored(cluster: Member
 
     other = cluster.members.get("mx2.example.org")
     forged = CertificateForger(cluster_id=node.cluster_id, generation=9)
-    claimer = Mesh(forged.identity(other.node_id), [forged.root], (other.host, other.port), node.about)
+    claimer = make_mesh(forged.identity(other.node_id), [forged.root], (other.host, other.port), node.about)
     claimer.start({JOIN: claim})
     try:
         node.start()

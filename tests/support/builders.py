@@ -17,6 +17,7 @@ from raftcluster.leases.api import Leases, LeasesBackend
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.backend import GreylistBackend
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
+from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
@@ -103,6 +104,11 @@ def log_verdicts_to(greylist: Greylist, on_decided: Callable[[Mail, Verdict, str
 
 def make_lists(host: Host) -> GreylistLists:
     return make_greylist(host).lists
+
+
+def make_resolver(nameservers: Nameservers) -> CachingResolver:
+    """Return a resolver whose name servers are never probed."""
+    return CachingResolver(nameservers, on_failure=lambda: None)
 
 
 def make_config(host: Host, local: LocalRows, peers: Peers = NO_PEERS) -> Config:

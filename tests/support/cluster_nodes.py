@@ -27,11 +27,11 @@ from raftcluster.membership.teardown.destruction_recorder import DestructionReco
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.handshake import JOIN
-from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address, Down, Up
 from tests.support.builders import make_members
 from tests.support.helpers import eventually, free_ports
 from tests.support.local_host import LocalHost
+from tests.support.meshes import make_mesh
 
 SCHEMA = {"cluster": 1}
 PRODUCT = "mta/1.0"
@@ -120,7 +120,7 @@ class MembershipNode:
             inventory=dict,
         )
         self.about = about = {"product": node["product"], "schema": SCHEMA}
-        self.mesh = Mesh(identity, roots, tuple(node["listen"]), about)
+        self.mesh = make_mesh(identity, roots, tuple(node["listen"]), about)
         self.destroyed = threading.Event()
         self.removed = threading.Event()
         self.recorder = Recorder(EventLog(self.directory.events), node, SystemLog(None, None))

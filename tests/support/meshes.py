@@ -6,7 +6,7 @@ import os
 import socket
 import ssl
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
@@ -25,6 +25,13 @@ LOOPBACK: Address = ("127.0.0.1", 0)
 
 PATIENCE_SECONDS = 60.0
 """Replaces `limits.LINK_IDLE_SECONDS`, because a peer that a test drives can be silent for long on a slow machine."""
+
+
+def make_mesh(
+    identity: Identity, roots: Sequence[bytes], listen: Address, hello: Mapping[str, Any], seed: int | None = None
+) -> Mesh:
+    """Return a mesh that is cut off from no peer."""
+    return Mesh(identity, roots, listen, hello, can_reach=lambda peer: True, seed=seed)
 
 
 class PolledMesh:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address, Event, Identity, Links, Message, Peer
 from tests.support.helpers import eventually
 from tests.support.hierarchy import Hierarchy
 from tests.support.memory_links import MemoryMesh, Network, pin_of, root
+from tests.support.meshes import make_mesh
 
 HELLO = {"product": "test/1", "schema": {"counter": 1}}
 ANY = ("127.0.0.1", 0)
@@ -36,7 +36,7 @@ class MeshBackend:
         self._generations = {number: Hierarchy(["a", "b", "c"], generation=number) for number in (1, 2)}
 
     def make(self, node: str, generation: int, hello: dict[str, Any], listen: Address = ANY) -> Links:
-        return Mesh(self.identity(node, generation), self.roots([generation]), listen, hello, seed=1)
+        return make_mesh(self.identity(node, generation), self.roots([generation]), listen, hello, seed=1)
 
     def identity(self, node: str, generation: int) -> Identity:
         return self._generations[generation].identity(node)

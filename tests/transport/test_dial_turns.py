@@ -32,7 +32,7 @@ def test_reconnects_are_rate_limited_for_observers_but_not_voters(monkeypatch: p
             dialled.append(peer)
             raise ConnectionRefusedError("nobody there")
 
-        reconnector = Reconnector(peer, dial, pytest.fail, RefusalCounter(), seed=1, turns=turns)
+        reconnector = Reconnector(peer, dial, pytest.fail, RefusalCounter(), 1, lambda: peer, turns=turns)
         reconnector.start()
         return reconnector
 

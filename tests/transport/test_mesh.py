@@ -20,14 +20,13 @@ from raftcluster.internal import limits
 from raftcluster.transport import certificates, connect, handshake, sockets
 from raftcluster.transport.acceptor import Handlers
 from raftcluster.transport.link import line_round_trip
-from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address, Down, Message, Peer, Up
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.sockets import RoundTrips
 from raftcluster.transport.stream import TlsStream
 from tests.support.helpers import NEVER_SECONDS, eventually, free_ports, no_more_threads
 from tests.support.hierarchy import Hierarchy
-from tests.support.meshes import ABOUT, LOOPBACK, PATIENCE_SECONDS, PolledMesh, descriptors, poll_until
+from tests.support.meshes import ABOUT, LOOPBACK, PATIENCE_SECONDS, PolledMesh, descriptors, make_mesh, poll_until
 from tests.support.tap import Tap
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -44,7 +43,7 @@ class Nodes:
     def start(
         self, node: str, handlers: Handlers = MappingProxyType({}), listen: Address = LOOPBACK, about: Any = ABOUT
     ) -> PolledMesh:
-        mesh = Mesh(HIERARCHY.identity(node), [HIERARCHY.root], listen, about, seed=ord(node))
+        mesh = make_mesh(HIERARCHY.identity(node), [HIERARCHY.root], listen, about, seed=ord(node))
         self.by_name[node] = PolledMesh(mesh, handlers)
         return self.by_name[node]
 
@@ -145,7 +144,7 @@ def test_node_can_connect_after_temporary_thread_exhaustion(nodes: Nodes) -> Non
 
 def test_port_is_released_if_the_accept_thread_fails_to_start(nodes: Nodes) -> None:
     (port,) = free_ports(1)
-    mesh = Mesh(HIERARCHY.identity("a"), [HIERARCHY.root], ("127.0.0.1", port), ABOUT)
+    mesh = make_mesh(HIERARCHY.identity("a"), [HIERARCHY.root], ("127.0.0.1", port), ABOUT)
     with no_more_threads(), pytest.raises(RuntimeError):
         mesh.start()
     mesh.close()
@@ -155,7 +154,7 @@ def test_port_is_released_if_the_accept_thread_fails_to_start(nodes: Nodes) -> N
 def test_no_threads_are_started_if_listening_fails(nodes: Nodes) -> None:
     before = set(threading.enumerate())
     with socket.create_server(("127.0.0.1", 0)) as other:
-        mesh = Mesh(HIERARCHY.identity("a"), [HIERARCHY.root], other.getsockname(), ABOUT)
+        mesh = make_mesh(HIERARCHY.identity("a"), [HIERARCHY.root], other.getsockname(), ABOUT)
         with pytest.raises(AddressInUse):
             mesh.start()
         with pytest.raises(Unavailable):
@@ -285,7 +284,7 @@ def test_cloned_node_is_refused_and_the_original_stays_connected(
     nodes.wait_until_linked()
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
     copy = nodes.by_name["copy"] = PolledMesh(
-        Mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT)
+        make_mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT)
     )
     copy.mesh.configure(members)
     with pytest.raises(Excluded, match=rf"{copied} is already running at 127\.0\.0\.1, and a copy .* at 127\.0\.0\.4"):
@@ -297,7 +296,7 @@ def test_restarted_node_is_not_mistaken_for_a_duplicate_node(nodes: Nodes, monke
     a, _ = nodes.start("a"), nodes.start("b")
     members = nodes.configure_all()
     nodes.wait_until_linked()
-    again = nodes.by_name["again"] = PolledMesh(Mesh(HIERARCHY.identity("b"), [HIERARCHY.root], LOOPBACK, ABOUT))
+    again = nodes.by_name["again"] = PolledMesh(make_mesh(HIERARCHY.identity("b"), [HIERARCHY.root], LOOPBACK, ABOUT))
     again.mesh.configure(members)
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.6)
     poll_until(again.mesh.links, "the new process is linked", a, again)

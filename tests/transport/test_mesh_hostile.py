@@ -25,7 +25,6 @@ from raftcluster import codec
 from raftcluster.errors import FrameError, LinkRefused
 from raftcluster.internal import limits
 from raftcluster.transport import connect, frames, handshake, refusals
-from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Down, Identity, Message, Peer, Up
 from raftcluster.transport.stream import TlsStream
 from tests.support.helpers import eventually
@@ -39,6 +38,7 @@ from tests.support.meshes import (
     client,
     context,
     descriptors,
+    make_mesh,
     poll_until,
 )
 
@@ -75,8 +75,8 @@ class AttackedCluster:
         self.log = log
         self.forger = CertificateForger()
         self.identities = {node: self.forger.identity(node) for node in "abm"}
-        self.a = PolledMesh(Mesh(self.identities["a"], [self.forger.root], LOOPBACK, ABOUT, seed=1), HANDLERS)
-        self.b = PolledMesh(Mesh(self.identities["b"], [self.forger.root], LOOPBACK, ABOUT, seed=2))
+        self.a = PolledMesh(make_mesh(self.identities["a"], [self.forger.root], LOOPBACK, ABOUT, seed=1), HANDLERS)
+        self.b = PolledMesh(make_mesh(self.identities["b"], [self.forger.root], LOOPBACK, ABOUT, seed=2))
         self.members = {
             "a": member(self.identities["a"], self.a.mesh.address),
             "b": member(self.identities["b"], self.b.mesh.address),
@@ -732,7 +732,7 @@ class Impostor:
     """Listens where `b` expects `a`."""
 
     def __init__(self, cluster: AttackedCluster, identity: Identity, roots: list[bytes]) -> None:
-        self.mesh = Mesh(identity, roots, LOOPBACK, ABOUT, seed=3)
+        self.mesh = make_mesh(identity, roots, LOOPBACK, ABOUT, seed=3)
         self.mesh.start()
         self.mesh.configure(cluster.members)
         address = self.mesh.address

@@ -34,7 +34,7 @@ class Dials:
         self.generation = 1
         self.delivered: list[PeerConnection] = []
         self.dialled: list[float] = []
-        self.reconnector = Reconnector("a", self._connect, self.delivered.append, RefusalCounter(), seed)
+        self.reconnector = Reconnector("a", self._connect, self.delivered.append, RefusalCounter(), seed, lambda: "a")
         self.reconnector.start()
 
     def _connect(self, opened: Callable[[Any], None]) -> PeerConnection:

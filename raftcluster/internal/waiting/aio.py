@@ -371,16 +371,10 @@ class LoopThread:
 class Mailbox:
     """Passes items from any thread to an event loop, waking the loop only once for all items that have accumulated."""
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], after: Callable[[], None] = lambda: None
-    ) -> None:
-        """Create a mailbox for `loop`.
-
-        The loop calls `deliver(*item)` for each item, and then `after()` once the mailbox is empty.
-        """
+    def __init__(self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., None]) -> None:
+        """Create a mailbox for `loop`, which calls `deliver(*item)` for each item."""
         self.loop = loop
         self._deliver = deliver
-        self._after = after
         self._items: deque[tuple[Any, ...]] = deque()
         self._bell = Doorbell(self._wake)
 
@@ -401,7 +395,21 @@ class Mailbox:
         self._bell.answer()
         while self._items:
             self._deliver(*self._items.popleft())
-        self._after()
+
+
+class FlushingMailbox(Mailbox):
+    """A mailbox that calls `flush` whenever it has been emptied, so that a batch of items shares one write."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], flush: Callable[[], None]
+    ) -> None:
+        super().__init__(loop, deliver)
+        self._flush = flush
+
+    def drain(self) -> None:
+        """Deliver all items now, and flush them. Call this on the loop."""
+        super().drain()
+        self._flush()
 
 
 class Answers(Mailbox):

@@ -382,7 +382,9 @@ class EmptyHost:
     @contextmanager
     def _answering(self) -> Iterator[None]:
         self._update_table()
-        with closing(Mesh(*self._credentials, self._listen, {"product": self._product})) as mesh:
+        # This host has no peers to link with yet. It only serves join streams.
+        mesh = Mesh(*self._credentials, self._listen, {"product": self._product}, can_reach=lambda peer: False)
+        with closing(mesh):
             mesh.start({JOIN: self._serve})
             yield
 

@@ -204,7 +204,15 @@ class WorkerChecker(Checker):
             error = Unavailable("no time is left for the rest of the list", subject="mails", remedy=remedy)
             return self._undecided(connection, part, error)
 
-        steps = SliceSteps(validate, start, self.finish, skip, extra_seconds=extra_seconds)
+        steps = SliceSteps(
+            validate,
+            start,
+            self.finish,
+            skip,
+            can_decide_locally=lambda: False,
+            before_step=None,
+            extra_seconds=extra_seconds,
+        )
         return SlicedList(mails, steps, decide_by=end, answer_by=end + GRACE_SECONDS, window=_LIST_WINDOW)
 
     def _outgoing_list(self, columns: _Columns, deadline: float) -> OutgoingCall:

@@ -35,7 +35,6 @@ from raftcluster.mail.greylist.dns import spf as dns_spf
 from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.nameservers import VARIABLE, Nameservers
 from raftcluster.mail.greylist.dns.probes import Probes
-from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from raftcluster.mail.greylist.dns.results import DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.service import Lookups
 from raftcluster.mail.greylist.exempt import built_in as exemptions
@@ -46,7 +45,7 @@ from raftcluster.mail.greylist.machine.settings import Settings, waits_of
 from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.stage3_decide import Decider
-from tests.support.builders import make_greylist
+from tests.support.builders import make_greylist, make_resolver
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost, MemoryRows
 from tests.support.name_server import NameServer
@@ -741,7 +740,7 @@ def test_dns_cache_deduplicates_queries_and_is_bounded(server: NameServer, monke
     monkeypatch.setattr(dns_resolver, "DNS_CACHE_BYTES", 1_000)
     nameservers = Nameservers.of(server.address)
     assert nameservers is not None
-    resolver = CachingResolver(nameservers)
+    resolver = make_resolver(nameservers)
 
     async def ask_all() -> None:
         for name in "abacab":
@@ -754,7 +753,7 @@ def test_dns_cache_deduplicates_queries_and_is_bounded(server: NameServer, monke
 def test_canceling_one_caller_does_not_cancel_a_shared_query(server: NameServer) -> None:
     server.add("a.example", "A", "192.0.2.1")
     server.awake.clear()
-    resolver = CachingResolver(Nameservers.of(server.address))
+    resolver = make_resolver(Nameservers.of(server.address))
 
     async def ask_and_give_up() -> list[Any]:
         callers = [asyncio.create_task(resolver.query("a.example", "A")) for _ in range(4)]

@@ -35,7 +35,7 @@ class Zone(CachingResolver):
     """Random records in place of a name server."""
 
     def __init__(self, seed: int) -> None:
-        super().__init__(Nameservers(()))
+        super().__init__(Nameservers(()), on_failure=lambda: None)
         self._seed = seed
         self.asked: list[tuple[str, str]] = []
 

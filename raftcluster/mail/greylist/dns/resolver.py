@@ -58,7 +58,7 @@ class CachedAnswer(NamedTuple):
 class CachingResolver:
     """A resolver that caches answers for their TTL, and coalesces concurrent identical queries."""
 
-    def __init__(self, nameservers: Nameservers, on_failure: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, nameservers: Nameservers, on_failure: Callable[[], None]) -> None:
         """Create a resolver for these name servers.
 
         `on_failure` is called when the first server tried does not answer, which may be the queried domain's fault.

@@ -42,7 +42,7 @@ class DryRun:
         """The DNS answers that the check used."""
         self.is_exempt_at_once = False
         """Whether stage 1 exempted the mail unconditionally."""
-        self._pipeline = Pipeline(screen, packer, self, dns, self.results.append)
+        self._pipeline = Pipeline(screen, packer, self, dns, on_results=self.results.append, first_data=None)
 
     def run(self, current: SettingsRevision, mail: Mail) -> dict[str, Value] | str:
         """Return the explanation of the final verdict, or only its reason if the mail is exempt.

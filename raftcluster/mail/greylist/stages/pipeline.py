@@ -34,10 +34,15 @@ class Pipeline:
         packer: Packer,
         decider: Deciding,
         dns: DnsChecks | None,
-        on_results: Callable[[DnsResults], None] = lambda results: None,
-        first_data: FirstDataWait | None = None,
+        *,
+        on_results: Callable[[DnsResults], None] | None,
+        first_data: FirstDataWait | None,
     ) -> None:
-        """Connect the stages. `on_results` is called with each DNS answer that a check uses."""
+        """Connect the stages.
+
+        Only a dry run has `on_results`, which is called with each DNS answer that a check uses. Only real checks have
+        `first_data`, in which they wait until the node knows the settings.
+        """
         self._screen = screen
         self._packer = packer
         self._decider = decider

@@ -44,11 +44,11 @@ class SliceSteps(NamedTuple):
     """Returns the verdicts of a started slice, which are degraded where the answer is missing."""
     skip: Callable[[list[Mail]], list[Verdict]]
     """Returns the verdicts of a slice that was never started."""
-    can_decide_locally: Callable[[], bool] = lambda: False
+    can_decide_locally: Callable[[], bool]
     """Returns whether `start` can still get a slice decided when it is too late for the cluster."""
-    before_step: Callable[[], Awaitable[None]] | None = None
+    before_step: Callable[[], Awaitable[None]] | None
     """Does in advance what the next step would otherwise do while it blocks an event loop."""
-    extra_seconds: Callable[[], float] = lambda: 0.0
+    extra_seconds: Callable[[], float]
     """Returns by how much the list's deadlines have been extended, because the node restarts."""
 
 

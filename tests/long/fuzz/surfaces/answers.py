@@ -45,7 +45,7 @@ class Domain(CachingResolver):
     """A name server that has the same records for every name."""
 
     def __init__(self, source: Source) -> None:
-        super().__init__(Nameservers(()))
+        super().__init__(Nameservers(()), on_failure=lambda: None)
         count, name = source.byte() + 1, source.choice((b"\1x\7example\0", LONG_NAME, b"\xc0\x0c"))
         self._damage = source.take(40) if source.flag() else b""
         terms = ["v=spf1"]
