@@ -94,6 +94,7 @@ nav:
       - cluster/members.md
       - cluster/monitoring.md
       - cluster/backup.md
+      - cluster/upgrade.md
       - cluster/repair.md
   - Background:
       - background/guarantees.md

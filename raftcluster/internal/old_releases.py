@@ -8,7 +8,7 @@ OLDEST: Final = "2.0"
 """The oldest release whose nodes, workers and command lines work with this one."""
 UPGRADE_REMEDY: Final = (
     f"upgrade all hosts to {OLDEST} first, or stop the nodes on all hosts and then upgrade them; "
-    'see "From a release before 2.0" in docs/cluster/backup.md'
+    'see "From a release before 2.0" in docs/cluster/upgrade.md'
 )
 
 

@@ -227,7 +227,7 @@ def test_manual_pages_referenced_in_code_exist() -> None:
     assert [(title, page) for title, page in sections if f"# {title}\n" not in (checkout.ROOT / page).read_text()] == []
 
 
-def test_manual_does_not_describe_early_releases() -> None:
+def test_only_the_page_on_upgrading_describes_early_releases() -> None:
     release = re.compile(r"(release|version|raftcluster|runs?)\s+0\.\d\b(?! ?s\b)", re.IGNORECASE)
-    pages = [page for page in DOCS if page.parts[0] == "docs"]
+    pages = [page for page in DOCS if page.parts[0] == "docs" and page.name != "upgrade.md"]
     assert [page.name for page in pages if release.search((checkout.ROOT / page).read_text())] == []

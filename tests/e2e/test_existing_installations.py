@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import sys
 from pathlib import Path
@@ -13,10 +12,10 @@ from docs.generators import unit_file
 from raftcluster.hosts.installation.artefact import seal
 from raftcluster.hosts.installation.paths import COMMAND, DIRECTORY, OPTIONS, PACKAGE_COMMAND, UNIT
 from raftcluster.internal.version import VERSION
+from tests.e2e.acceptance.manual import Section
 from tests.e2e.installed import is_deferred, unit_property
 from tests.e2e.machines import Machine, debian
 from tests.e2e.site import KEYS, PREFIX, bare
-from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.nightly(part="setups"), pytest.mark.timeout(900)]
@@ -113,8 +112,8 @@ def test_node_keeps_running_when_raftcluster_is_installed_twice(tmp_path: Path, 
         install_package(first, package)
 
         # The manual's commands hand the node over to the package.
-        section = (ROOT / "docs/cluster/backup.md").read_text().partition("## Hosts with two installations")[2]
-        second.output_of("sh", "-ec", "\n".join(re.findall("mx1# (.*)", section)), timeout=240)
+        handover = Section("docs/cluster/upgrade.md", "Hosts with two installations").block("daemon-reload")
+        second.output_of("sh", "-ec", "\n".join(handover), timeout=240)
         code, _, said = site.command(*setup)
         assert code == 0, said
         assert "mx2.test  uses the Debian package" in said

@@ -172,7 +172,7 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
 
         # The manual's upgrade replaces the unit before the restart.
         remove_runtime_directory_setting(host, UNIT)
-        upgrade = Section("docs/cluster/backup.md", "Hosts with the Debian package or pip").block("daemon-reload")
+        upgrade = Section("docs/cluster/upgrade.md", "Hosts with the Debian package or pip").block("daemon-reload")
         with mounted_runtime_directory(host):
             host.output_of("sh", "-ec", "\n".join([*upgrade, "systemctl restart raftcluster"]))
 

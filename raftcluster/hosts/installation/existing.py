@@ -30,7 +30,7 @@ def check_existing(found: InstalledState, artefact: Artefact, place: HostPaths, 
                 f"{host} has version {found.version} from another installation, which push leaves alone",
                 subject=host,
                 remedy=f"upgrade {describe_program(found.adopted)} in the way in which it was installed, "
-                'see "Upgrade the hosts" in docs/cluster/backup.md, and name only the other hosts here',
+                'see "Upgrade the hosts" in docs/cluster/upgrade.md, and name only the other hosts here',
             )
     elif found.node and not upgrade:
         is_same = found.current == artefact.id or found.version == artefact.version
@@ -58,7 +58,7 @@ def describe_existing(found: InstalledState, place: HostPaths) -> str:
     if found.adopted:
         return f"uses {describe_program(found.adopted)}, version {found.version}; nothing is installed"
     if found.unused:
-        advice = '; see "Hosts with two installations" in docs/cluster/backup.md'
+        advice = '; see "Hosts with two installations" in docs/cluster/upgrade.md'
         return (
             f"warning: the node uses {place.prefix}, so upgrading {describe_program(found.unused)} does not upgrade it"
             + (advice if found.unused == PACKAGE_COMMAND else "")

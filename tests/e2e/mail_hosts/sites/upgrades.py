@@ -115,7 +115,7 @@ class UpgradeTrial:
         return [each.recipient for each in mx_pair.take_arrivals(subject)]
 
 
-# The upgrade steps of CHANGELOG.md, newest first
+# The upgrade steps of docs/cluster/upgrade.md, newest first
 
 
 def restore_barrier(trial: UpgradeTrial) -> None:
@@ -134,7 +134,7 @@ def repair_after_0_6(trial: UpgradeTrial) -> None:
 
 
 def drop_barrier(trial: UpgradeTrial) -> None:
-    command = Piece("CHANGELOG.md", "grep policy_context").text.removeprefix("mx1# ")
+    command = Piece("docs/cluster/upgrade.md", "grep policy_context").text.removeprefix("mx1# ")
     script = f"export MAIL_CONFIG=$PWD\n{command}"
     if not subprocess.run(["sh", "-c", script], cwd=trial.mx_pair.primary.directory, capture_output=True).stdout:
         drop_barrier_as_0_6_said(trial)
