@@ -37,7 +37,7 @@ class FormerServer(NamedTuple):
     close: Callable[[], None]
     is_idle: Callable[[], bool]
     """Returns True if closing the server would interrupt no client."""
-    retire: Callable[[], None] = lambda: None
+    retire: Callable[[], None]
     """Sends the server's clients on to the next server, which now answers. Idempotent."""
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from random import Random
 
@@ -118,22 +118,14 @@ class Bounds:
 class Observer:
     """Callbacks for a replica's events. They run on the tick thread, so they must only record or signal the event."""
 
-    on_applied: Callable[[Entry, Collection[str]], None] = lambda entry, machines: None
+    on_applied: Callable[[Entry, Collection[str]], None]
     """Called with each applied entry, and the names of the machines that had a new command in it.
 
     After a snapshot is installed, it is called with the entry at the snapshot's index and the names of all machines.
     """
-    on_role: Callable[[], None] = lambda: None
+    on_role: Callable[[], None]
     """Called when this node's role, or the leader that it knows of, changes."""
-    on_health: Callable[[str, str], None] = lambda health, detail: None
+    on_health: Callable[[str, str], None]
     """Called with the storage's new health (`ok`, `full` or `failed`) and a message with the details."""
-    on_checkpoint: Callable[[], None] = lambda: None
+    on_checkpoint: Callable[[], None]
     """Called when a new checkpoint or snapshot becomes visible to reads of the store."""
-    on_written: Callable[[Mapping[str, Iterable[bytes]]], None] = lambda keys: None
-    """Called with the recently written keys, by table, when a checkpoint starts.
-
-    While checkpoints are postponed, it is called at most once per `Timing.checkpoint`, and only if new entries were
-    applied. The keys are valid only during the call.
-    """
-    on_snapshot: Callable[[], None] = lambda: None
-    """Called after a peer's tables have replaced those on this node's disk."""

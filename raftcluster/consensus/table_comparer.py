@@ -135,11 +135,11 @@ class TableComparer:
         dispatcher.register(Compare, self._on_compare)
         dispatcher.register(Digests, self._on_digests)
         replica.on_upkeep.append(self._step)
+        replica.on_written.append(self._on_written)
+        replica.on_snapshot.append(self._on_snapshot)
         observer = replica.observer
         self._next_on_applied = observer.on_applied
         observer.on_applied = self._on_applied
-        observer.on_written = self._on_written
-        observer.on_snapshot = self._on_snapshot
 
     # Methods used on every node.
 

@@ -11,7 +11,7 @@ encounter such an entry in two places:
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, cast
 
@@ -44,17 +44,9 @@ class MachineSet:
     """
 
     def __init__(
-        self,
-        embedders: Sequence[StateMachine | Migration] = (),
-        extensions: Sequence[Extension] = (),
-        wrap: Callable[[StateMachine], StateMachine] = lambda machine: machine,
+        self, embedders: Sequence[StateMachine | Migration] = (), extensions: Sequence[Extension] = ()
     ) -> None:
-        """Collect and validate the state machines. Raises `Rejected` if one is invalid, or if two have the same name.
-
-        `wrap` is applied to each machine listed in `embedded`, and its result runs instead. Test clusters use it to
-        record what the machines do.
-        """
-        self._wrap = wrap
+        """Collect and validate the state machines. Raises `Rejected` if one is invalid, or if two have one name."""
         of_extensions = [machine for each in extensions for machine in _checked(each.machines)]
         core = [ClusterMachine(), ConfigMachine(), LeaseMachine(), NotificationsMachine()]
         built_in: list[Any] = [*core, *(each for each in of_extensions if isinstance(each, GatedMachine))]
@@ -96,9 +88,11 @@ class MachineSet:
         """Return the machines that apply entries, in the order of their ticks."""
         chosen = (self._version(chain, enabled) for chain in self._chains.values())
         machines = [each for each in chosen if each is not None]
-        return [
-            WatchedMachine(self._wrap(each), self.watch) if each.name in self.embedded else each for each in machines
-        ]
+        return [self._wrap(each) if each.name in self.embedded else each for each in machines]
+
+    def _wrap(self, machine: StateMachine) -> StateMachine:
+        """Return what runs in place of a machine that `embedded` lists."""
+        return WatchedMachine(machine, self.watch)
 
     def _version(self, chain: Sequence[Any], enabled: Collection[str]) -> StateMachine | None:
         """Return the version of one machine that applies entries, or None before it is added and after its removal."""

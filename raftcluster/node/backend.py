@@ -52,6 +52,10 @@ class NodeBackend:
     own_vote: OwnVote
     replication: Replication
     supervision: Supervision
+    applied_index: Callable[[], int]
+    """Returns the index of the last applied entry. It tells workers where their changes begin."""
+    change_count: Callable[[str], int]
+    """Returns a count of a state machine's changes. The sockets cache answers while it stays the same."""
     backup_content: Callable[..., Iterator[bytes]]
     bury: Callable[..., str]
     teardown_thread: Callable[[], threading.Thread | None]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
-from raftcluster.calls.items import Items
+from raftcluster.calls.items import ConvertedItems, Items
 from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
@@ -69,7 +69,9 @@ def _backup(
 
 def _verify(node: NodeBackend, *, deadline: float) -> Items:
     steps = node.verification_steps(deadline)
-    return Items(steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()})
+    return ConvertedItems(
+        steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()}
+    )
 
 
 def _inventory(node: NodeBackend) -> Value:

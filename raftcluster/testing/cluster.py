@@ -34,12 +34,12 @@ from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import creation
 from raftcluster.migration import Migration
-from raftcluster.node.surroundings import Surroundings
+from raftcluster.node.surroundings import REAL_HOST, Surroundings
 from raftcluster.objects import Replicated
 from raftcluster.server.control_server import ControlServer
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.testing.agreement import ReplicasDiffer, differences, exclusions
-from raftcluster.testing.node import ControlledNode, ControlledService, sign_in_process
+from raftcluster.testing.node import ControlledNode, ControlledService, RecordedMachineSet, sign_in_process
 from raftcluster.testing.recording import NodeRecorder
 from raftcluster.testing.replay import ClusterReplay, ReplayOutcome
 from raftcluster.transport import sockets
@@ -443,11 +443,16 @@ class Cluster:
         return _instances(self._machines[number])
 
     def _surroundings(self, number: int) -> Surroundings:
-        surroundings = Surroundings(lambda: self._advanced_ms, partial(self._can_reach, number), sign_in_process)
+        surroundings = replace(
+            REAL_HOST,
+            advanced_ms=lambda: self._advanced_ms,
+            can_reach=partial(self._can_reach, number),
+            sign=sign_in_process,
+        )
         if self._replay is None:
             return surroundings
         recorder = NodeRecorder(self._replay.recording)
-        return replace(surroundings, wrap_machine=recorder.wrap, on_entry=recorder.on_entry)
+        return replace(surroundings, machine_set=partial(RecordedMachineSet, recorder), on_entry=recorder.on_entry)
 
     def _can_reach(self, number: int, peer: str) -> bool:
         return self._sides[self._numbers.get(peer, number)] == self._sides[number]
@@ -509,7 +514,7 @@ class Cluster:
         return self._temporary / f"workers{number}.sock"
 
     def _serve_control(self, number: int) -> None:
-        server = ControlServer(self._nodes[number], self.path(number) / CONTROL)
+        server = ControlServer(self._nodes[number], self.path(number) / CONTROL, extra=dict)
         server.start()
         self._control_servers[number] = server
 

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftcluster.assembly.node import Node
 from raftcluster.assembly.service import Service
 from raftcluster.consensus.replica import Replica
+from raftcluster.extension import Extension
+from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.migration import Migration
 from raftcluster.node.surroundings import Surroundings
+from raftcluster.testing.recording import NodeRecorder
 from raftcluster.transport.certificates import Minted, issue
 
 
@@ -35,6 +38,19 @@ class Position(NamedTuple):
     """This node and the peers with which it has a usable link."""
     indexes: frozenset[int]
     """The set of the node's last, last durable and last applied log indexes. On an idle node, all three are equal."""
+
+
+class RecordedMachineSet(MachineSet):
+    """A node's state machines, of which those of the application report their calls to `recorder`."""
+
+    def __init__(
+        self, recorder: NodeRecorder, embedders: Sequence[StateMachine | Migration], extensions: Sequence[Extension]
+    ) -> None:
+        super().__init__(embedders, extensions)
+        self._recorder = recorder
+
+    def _wrap(self, machine: StateMachine) -> StateMachine:
+        return super()._wrap(self._recorder.wrap(machine))
 
 
 class ControlledNode(Node):

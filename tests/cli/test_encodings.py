@@ -16,8 +16,8 @@ from click.testing import CliRunner, Result
 from raftcluster import Rejected
 from raftcluster.cli.common import read_token, secret
 from raftcluster.cli.main import main
-from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
@@ -93,7 +93,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    with Cluster(1) as cluster, closing(ControlServer(cluster[0], cluster.path(0) / "control.sock")) as server:
+    with Cluster(1) as cluster, closing(make_control_server(cluster[0], cluster.path(0) / "control.sock")) as server:
         server.start()
         yield Site(cluster, tmp_path)
 

@@ -21,7 +21,7 @@ from raftcluster.config import limits as config_limits
 from raftcluster.internal import limits
 from raftcluster.mail.greylist import limits as greylist_limits
 from raftcluster.membership.joining.join import BUNDLE
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.clusters import Cluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -34,7 +34,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The data directory of a running node."""
     with (
         Cluster(tmp_path_factory.mktemp("files"), 1) as cluster,
-        closing(ControlServer(cluster.nodes[0], cluster.path(0) / "control.sock")) as server,
+        closing(make_control_server(cluster.nodes[0], cluster.path(0) / "control.sock")) as server,
     ):
         server.start()
         yield cluster.path(0)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 
@@ -38,7 +38,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The data directory of a running node."""
     with (
         Cluster(tmp_path_factory.mktemp("imports"), 1) as cluster,
-        closing(ControlServer(cluster.nodes[0], cluster.path(0) / "control.sock")) as server,
+        closing(make_control_server(cluster.nodes[0], cluster.path(0) / "control.sock")) as server,
     ):
         server.start()
         assert run(cluster.path(0), "config", "set", "a/b", "1").returncode == 0

@@ -17,10 +17,10 @@ from raftcluster.calls import protocol
 from raftcluster.membership import api
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.reporting.confirmation import confirm_join
-from raftcluster.server.control_server import ControlServer
 from raftcluster.storage.directory import REMOVED, DataDirectory
 from raftcluster.testing import Cluster
 from raftcluster.testing.cluster import REALM
+from tests.support.builders import make_control_server
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
@@ -36,7 +36,7 @@ def form_cluster() -> Iterator[Any]:
 
         def formed(voters: int, observers: int = 0) -> Cluster:
             cluster = stack.enter_context(Cluster(voters, observers=observers, mail=False, replay=False))
-            stack.enter_context(closing(ControlServer(cluster[0], cluster.path(0) / "control.sock"))).start()
+            stack.enter_context(closing(make_control_server(cluster[0], cluster.path(0) / "control.sock"))).start()
             return cluster
 
         yield formed

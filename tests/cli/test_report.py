@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 
 import raftcluster
 from raftcluster.cli.main import main
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
@@ -32,7 +32,7 @@ def test_report_merges_the_mail_logs_of_all_hosts(tmp_path: Path) -> None:
         eventually(lambda: second.greylist.check(**MAIL, deadline=SECONDS).action == "pass", SECONDS)
         assert first.maillog.flush()
         assert second.maillog.flush()
-        control = ControlServer(first, cluster.path(0) / "control.sock")
+        control = make_control_server(first, cluster.path(0) / "control.sock")
         control.start()
         try:
             total = json.loads(run("--json", "--html", str(tmp_path / "page")).stdout)["total"]

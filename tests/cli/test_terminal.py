@@ -15,8 +15,8 @@ import pytest
 from raftcluster.cli import common
 from raftcluster.cli.main import main
 from raftcluster.internal.throttling import progress
-from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.checkout import ROOT
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -32,7 +32,7 @@ STYLES = re.compile(r"\x1b\[[01]m")
 def node():
     with Cluster(1, replay=False) as cluster:
         node = cluster[0]
-        with closing(ControlServer(node, node._directory.path / "control.sock")) as server:
+        with closing(make_control_server(node, node._directory.path / "control.sock")) as server:
             server.start()
             node.config.set("a/text", f"{HOSTILE}\r\tend\n", reason=HOSTILE)
             node.files.put("a.txt", "first\n")

@@ -24,7 +24,7 @@ from raftcluster.config.blobs import parts_of, read_blob
 from raftcluster.config.results import ConfigVersion
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 
@@ -139,7 +139,7 @@ def test_large_values_are_written_atomically_across_a_leader_change(tmp_path: Pa
 def test_a_client_reads_and_sets_large_values_over_the_control_socket(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
-        server = ControlServer(node, cluster.path(0) / "control.sock")
+        server = make_control_server(node, cluster.path(0) / "control.sock")
         server.start()
         try:
             client = Client(server.path)

@@ -16,9 +16,9 @@ import raftcluster
 from examples import watchdog
 from examples.watchdog import Jobs, Watchdog
 from raftcluster import Client, Migration, MissingPrivilege, Node, NodeHealth, Rejected, Unavailable
-from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support import python_pages
+from tests.support.builders import make_control_server
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually, free_ports
 
@@ -48,7 +48,7 @@ def run(code: str) -> dict[str, Any]:
 
 
 def over_the_control_socket(node: Node, socket: Path) -> Any:
-    with closing(ControlServer(node, socket)) as server:
+    with closing(make_control_server(node, socket)) as server:
         server.start()
         return Client(socket).status()
 
@@ -101,7 +101,7 @@ def test_invalid_or_unauthorized_worker_calls_are_rejected(cluster: Cluster, tmp
         worker.call("watchdog.done", job="backup", within="soon")
     with pytest.raises(MissingPrivilege, match="may not call"):
         worker.call("watchdog.forget", job="backup")
-    with closing(ControlServer(cluster[1], tmp_path / "control.sock")) as server:
+    with closing(make_control_server(cluster[1], tmp_path / "control.sock")) as server:
         server.start()
         assert Client(server.path).call("watchdog.forget", job="backup") is True
     assert len(Jobs(cluster[2]).runs) == 0

@@ -36,10 +36,11 @@ from raftcluster import (
 )
 from raftcluster.internal.retries.request_ids import is_drawing
 from raftcluster.server.call_server import offered_calls
-from raftcluster.server.control_server import ControlServer, GroupServer
+from raftcluster.server.control_server import GroupServer
 from raftcluster.testing import Cluster
 from tests.library.generated_calls import BODY, IDS, VALUES, Runs, is_closed_to_workers, usual_value
 from tests.library.public_calls import PARTS, asyncio_version, calls_of
+from tests.support.builders import make_control_server
 from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -61,7 +62,7 @@ def site(tmp_path_factory):
     folder = tmp_path_factory.mktemp("one-api")
     with (
         Cluster(1, Runs, replay=False) as cluster,
-        closing(ControlServer(cluster[0], folder / "control.sock")) as server,
+        closing(make_control_server(cluster[0], folder / "control.sock")) as server,
         Worker(cluster.worker(0).path, timeout=30) as worker,
         Client(folder) as client,
     ):
@@ -293,7 +294,7 @@ def test_client_has_objects_leases_and_the_identity_of_its_node(site):
 
 
 def test_threads_of_a_client_do_not_use_up_the_control_socket(site, tmp_path):
-    with closing(ControlServer(site.node, tmp_path / "control.sock")) as server, Client(tmp_path) as client:
+    with closing(make_control_server(site.node, tmp_path / "control.sock")) as server, Client(tmp_path) as client:
         server.start()
         with ThreadPoolExecutor(16) as threads:
             verdicts = list(threads.map(lambda _: client.greylist.check(**MAIL, deadline=30), range(64)))
@@ -309,7 +310,7 @@ def test_client_outlasts_its_socket_as_a_worker_does(site, tmp_path):
             client.quarantine.release(IDS[0], 1)
         (tmp_path / "later").mkdir()
         for expected in (1, 2):
-            with closing(ControlServer(site.node, tmp_path / "later" / "control.sock")) as server:
+            with closing(make_control_server(site.node, tmp_path / "later" / "control.sock")) as server:
                 server.start()
                 assert Runs(client, deadline=30).add(key="restarts") == expected
         verdict = client.greylist.check(**MAIL, deadline=0.1)

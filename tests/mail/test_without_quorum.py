@@ -9,9 +9,9 @@ import pytest
 from raftcluster import Mail, Worker
 from raftcluster.calls import conversation, protocol
 from raftcluster.mail.greylist import remote
-from raftcluster.server.control_server import ControlServer
 from raftcluster.status import has_leader
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.commands import run
 from tests.support.helpers import eventually
 from tests.support.parts import backend_of
@@ -47,7 +47,7 @@ def test_log_and_counts_show_the_fallback_of_the_worker(setting, argument, logge
 
 
 def test_listings_say_that_they_may_be_stale():
-    with Cluster(2) as cluster, closing(ControlServer(cluster[0], cluster.path(0) / "control.sock")) as server:
+    with Cluster(2) as cluster, closing(make_control_server(cluster[0], cluster.path(0) / "control.sock")) as server:
         server.start()
         directory = cluster.path(0)
         assert not any(STALE in run(directory, *words).stderr for words in LISTINGS)

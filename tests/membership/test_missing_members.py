@@ -24,7 +24,7 @@ from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.trust import generations
 from raftcluster.node import voters
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.features import older_version
 from tests.support.helpers import eventually, free_ports
@@ -64,7 +64,7 @@ def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monke
                 node.members.enable_feature(FEATURE, deadline=0)
         assert caught.value.remedy.endswith("then try again")
 
-        with closing(ControlServer(node, node._directory.path / "control.sock")) as server:
+        with closing(make_control_server(node, node._directory.path / "control.sock")) as server:
             server.start()
             invited = CliRunner().invoke(main, ["-C", str(node._directory.path), "invite", "mx3"])
         assert invited.exit_code == 0

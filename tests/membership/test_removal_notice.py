@@ -11,10 +11,10 @@ import pytest
 from raftcluster import Service
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.state.tables import ClusterView
-from raftcluster.server.control_server import ControlServer
 from raftcluster.storage.directory import knows_removal
 from raftcluster.testing import Cluster
 from tests.support import clusters
+from tests.support.builders import make_control_server
 from tests.support.clusters import SECONDS
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -63,7 +63,7 @@ def test_removal_warns_of_a_host_that_is_linked_but_does_not_answer(tmp_path: Pa
             lambda: len(node.query("cluster", ClusterView.read, consistency="local").chain_voters()) == 3, SECONDS
         )
         monkeypatch.setattr(cluster.nodes[2]._overview, "_is_started", False)
-        with closing(ControlServer(node, node._directory.path / "control.sock")) as server:
+        with closing(make_control_server(node, node._directory.path / "control.sock")) as server:
             server.start()
             done = run(cluster.path(0), "members", "remove", "mx2")
         assert done.returncode == 0, done.stderr

@@ -17,8 +17,8 @@ from click.testing import CliRunner
 from raftcluster import Envelope, Incomplete, Node, Rejected, Unavailable, UnknownMessage
 from raftcluster.cli.main import main
 from raftcluster.internal.machines import absence
-from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.counter import Counter
 from tests.support.helpers import PATIENCE_SECONDS
 
@@ -50,7 +50,7 @@ def site() -> Iterator[Site]:
         old = hold(cluster[0])
         assert cluster[2].quarantine.show(old).id == old, "a node that is behind catches up"
         cluster.partition([0, 1], [2])
-        with closing(ControlServer(cluster[2], cluster.path(2) / "control.sock")) as server:
+        with closing(make_control_server(cluster[2], cluster.path(2) / "control.sock")) as server:
             server.start()
             yield Site(cluster, old, hold(cluster[0]))
 

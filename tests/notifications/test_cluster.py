@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from raftcluster import Node
 from raftcluster.cli.main import main
 from raftcluster.errors import OutcomeUnknown, Unavailable
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.children import Child
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
@@ -84,7 +84,7 @@ def test_command_line_consumer_resumes_at_its_cursor(tmp_path: Path) -> None:
     """Each notification is delivered once, on either node. After a kill -9, at most the last one is repeated."""
 
     with Cluster(tmp_path, 2) as cluster:
-        servers = {n: ControlServer(node, cluster.path(n) / "control.sock") for n, node in cluster.nodes.items()}
+        servers = {n: make_control_server(node, cluster.path(n) / "control.sock") for n, node in cluster.nodes.items()}
         for each in servers.values():
             each.start()
         notifications = cluster.nodes[0].notifications

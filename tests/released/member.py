@@ -231,7 +231,7 @@ class Member:
     def serve_control(self) -> None:
         from raftcluster.server.control_server import ControlServer
 
-        self.control = ControlServer(self.node, self.path / "control.sock")
+        self.control = ControlServer(self.node, self.path / "control.sock", dict)
         self.control.start()
 
     def changes(self) -> list[tuple[str, str]]:

@@ -34,6 +34,7 @@ from raftcluster.internal import limits
 from raftcluster.server import client_connection
 from raftcluster.server.call_server import REFUSED_CONNECTIONS
 from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
 from tests.support.raw_client import RawClient
@@ -227,7 +228,7 @@ def test_busy_client_stays_below_the_connection_limit(server: ControlServer, cli
 
 def test_closing_the_server_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: Path) -> None:
     before = set(threading.enumerate())
-    server = ControlServer(node, tmp_path / "control.sock")
+    server = make_control_server(node, tmp_path / "control.sock")
     server.start()
     changes = Client(server.path).config.watch()
     ended: list[RaftclusterError] = []
@@ -278,12 +279,12 @@ def test_not_running_error_includes_the_socket_path_and_a_hint(tmp_path: Path) -
 
 def test_existing_socket_is_replaced_only_if_stale(server: ControlServer, node: LocalNode) -> None:
     with pytest.raises(AddressInUse, match=r"control\.sock"):
-        ControlServer(node, server.path).start()
+        make_control_server(node, server.path).start()
     assert Client(server.path).status()["id"] == "node-1"
     left = Path(server.path).with_name("left.sock")
     os.link(server.path, left)  # This socket file outlives its server.
     server.close()
-    again = ControlServer(node, left)
+    again = make_control_server(node, left)
     again.start()
     assert Client(left).status()["applied_index"] == 0
     again.close()

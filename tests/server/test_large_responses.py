@@ -15,8 +15,8 @@ from raftcluster.calls import protocol
 from raftcluster.calls.conversation import Conversation
 from raftcluster.config import backend as config_backend
 from raftcluster.internal import limits
-from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.helpers import NEVER_SECONDS, eventually
 from tests.support.raw_client import RawClient
 
@@ -52,7 +52,7 @@ def worker(server):
 
 @pytest.fixture
 def client(node, tmp_path):
-    with closing(ControlServer(node, tmp_path / "c")) as server:
+    with closing(make_control_server(node, tmp_path / "c")) as server:
         server.start()
         yield Client(server.path)
 

@@ -187,9 +187,9 @@ def test_late_retry_of_queue_get_does_not_take_a_second_item(host, threads):
     for job in ("first", "second"):
         Jobs(host.node).put(job)
     host.lose_answers()
-    applied = host.node._change_count("jobs")
+    applied = host.node._runtime.change_count("jobs")
     call = threads.submit(Jobs(host.worker, deadline=1.0).get, wait=None, lifetime=3_600.0)
-    eventually(lambda: host.node._change_count("jobs") != applied)
+    eventually(lambda: host.node._runtime.change_count("jobs") != applied)
     eventually(lambda: host.worker._client.connection()._attempts.unresolved, what="the first attempt has timed out")
     host.restart(forgets=True)
     with pytest.raises(OutcomeUnknown, match="older than the results"):

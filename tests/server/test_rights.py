@@ -12,10 +12,11 @@ import pytest
 
 from raftcluster import Client, MissingPrivilege, RaftclusterError, Worker
 from raftcluster.server.call_server import offered_calls
-from raftcluster.server.control_server import ControlServer, GroupServer
+from raftcluster.server.control_server import GroupServer
 from raftcluster.testing import Cluster
 from raftcluster.transport import sockets
 from tests.server.expected_rights import OTHER_USER, RIGHTS
+from tests.support.builders import make_control_server
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -31,7 +32,7 @@ def clients(cluster, tmp_path, monkeypatch):
     """A client of each socket, whose user is neither root nor the node's."""
     monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), OTHER_USER, OTHER_USER))
     servers = {right: GroupServer(cluster[0], tmp_path, right, os.getgid(), dict) for right in ("read", "change")}
-    servers["control"] = ControlServer(cluster[0], tmp_path / "control.sock")
+    servers["control"] = make_control_server(cluster[0], tmp_path / "control.sock")
     with ExitStack() as running:
         for server in servers.values():
             running.enter_context(closing(server)).start()

@@ -25,6 +25,7 @@ from tests.simulation.machines import LINES, Ledger
 from tests.simulation.network import NEVER, Network
 from tests.simulation.profiles import Options
 from tests.simulation.scheduler import Scheduler
+from tests.support.builders import make_observer
 from tests.support.memory_storage import MemoryDisk
 
 TIMING = Timing(
@@ -73,7 +74,14 @@ class LightNode:
         )
         stores = self.disk.log, self.disk.tables
         self.replica = Replica(
-            self.id, cluster.voters, [Ledger()], *stores, ports, timing=TIMING, bounds=cluster.bounds
+            self.id,
+            cluster.voters,
+            [Ledger()],
+            *stores,
+            ports,
+            observer=make_observer(),
+            timing=TIMING,
+            bounds=cluster.bounds,
         )
         reports = RollbackDetectorPorts(
             self._save,

@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 from typing import Final, Protocol
 
-from raftcluster.consensus.ports import Observer, Ports
+from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import StorageFailed
 from raftcluster.machine import StateMachine
@@ -22,6 +22,7 @@ from tests.simulation.machines import Ledger
 from tests.simulation.network import FETCH_FAILS, NEVER, Message, Network
 from tests.simulation.profiles import Options
 from tests.simulation.scheduler import Scheduler
+from tests.support.builders import make_observer
 from tests.support.memory_storage import MemoryDisk
 from tests.support.object_requests import object_machines
 from tests.support.program import all_machines
@@ -158,7 +159,7 @@ class Process:
                 ports,
                 timing=self.options.timing,
                 bounds=self.options.bounds,
-                observer=Observer(on_applied=self._applied, on_role=self._role, on_health=self._health),
+                observer=make_observer(on_applied=self._applied, on_role=self._role, on_health=self._health),
                 disabled=self._disabled,
                 has_run=self._has_run,
             )

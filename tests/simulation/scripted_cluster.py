@@ -33,6 +33,7 @@ from raftcluster.consensus.ports import Bounds, Ports, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.machine import Tables
+from tests.support.builders import make_observer
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 Message = dict[str, Any]
@@ -478,6 +479,7 @@ class GuardedCluster(ScriptedCluster):
             self.logs[node],
             MemoryTables(disk, auto=True),
             ports,
+            observer=make_observer(),
             timing=timing,
             bounds=self.bounds,
             disabled=self.disabled,

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from raftcluster.consensus.operations import Operation, Result, encode_operation
-from raftcluster.consensus.ports import Observer
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from tests.simulation.scripted_cluster import GuardedCluster
+from tests.support.builders import make_observer
 
 THREE = ["n1", "n2", "n3"]
 FOUR = [*THREE, "n4"]
@@ -172,7 +172,7 @@ def test_apply_callback_receives_the_index_of_an_installed_snapshot() -> None:
     # Record the calls of n3's hook while it installs the snapshot.
     outcomes: list[tuple[int, int]] = []
     n3 = cluster.nodes["n3"]
-    n3.observer = Observer(on_applied=lambda entry, machines: outcomes.append((entry[1], n3.engine.applied)))
+    n3.observer = make_observer(on_applied=lambda entry, machines: outcomes.append((entry[1], n3.engine.applied)))
     cluster.connect("n1", "n3")
     while not cluster.fetches:
         cluster.run_rounds(["n1", "n3"], rounds=1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ from raftcluster.config.api import Config
 from raftcluster.config.backend import ConfigBackend
 from raftcluster.config.local_keys import LocalConfig, LocalRows, LocalValues
 from raftcluster.config.uploads import Peers
+from raftcluster.consensus.ports import Observer
 from raftcluster.internal.host import Host, Outage
 from raftcluster.internal.machines.feature_gate import OPEN, FeatureGate
 from raftcluster.internal.waiting.wait_queues import WaitQueues
@@ -27,6 +29,7 @@ from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.backend import QuarantineBackend
 from raftcluster.membership.api import Members
 from raftcluster.notifications.api import Notifications, Subscriptions
+from raftcluster.server.control_server import ControlServer
 from raftcluster.storage.local import LocalDatabase, LocalStore
 from tests.support.parts import backend_of
 
@@ -109,6 +112,16 @@ def make_lists(host: Host) -> GreylistLists:
 def make_resolver(nameservers: Nameservers) -> CachingResolver:
     """Return a resolver whose name servers are never probed."""
     return CachingResolver(nameservers, on_failure=lambda: None)
+
+
+def make_observer(**callbacks: Callable[..., None]) -> Observer:
+    """Return the observer of a replica, which ignores all events that have no callback here."""
+    return Observer(**{each.name: lambda *_: None for each in fields(Observer)} | callbacks)
+
+
+def make_control_server(node: Any, path: str | Path) -> ControlServer:
+    """Return a control socket without a service, which adds nothing to the status."""
+    return ControlServer(node, path, extra=dict)
 
 
 def make_config(host: Host, local: LocalRows, peers: Peers = NO_PEERS) -> Config:

@@ -9,6 +9,7 @@ from typing import Any
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.events.audit import Audited
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.lifecycle.backup.schedule import BackupScheduler, ScheduledBackups
 from raftcluster.mail.extensions import MailExtensions
 from raftcluster.mail.files.api import SharedFiles
@@ -101,12 +102,15 @@ class LocalNode:
             "extensions": self._extensions,
             "lease_wait_queues": backend_of(self.lease).wait_queues,
             "objects": self._objects,
+            "supervision": Supervision(),
+            "applied_index": lambda: 0,
             "has_app": False,
             "bury": self._bury,
         }
         self._backend = NodeBackend(**parts)
         self.held = threading.Event()
         self.broken = False
+        self.closed = False
 
     def _bury(self, tombstone: bytes, source: str) -> str:
         return Tombstone.unpack(tombstone).content().event_id

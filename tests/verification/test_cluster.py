@@ -16,9 +16,9 @@ from raftcluster.cli.main import main
 from raftcluster.errors import StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.mail.greylist.machine.record import HEAD, NODE_BYTES
-from raftcluster.server.control_server import ControlServer
 from raftcluster.verification import table_checker, verifier
 from raftcluster.verification.report import DIFFERENT, EQUAL, SILENT, VerificationReport
+from tests.support.builders import make_control_server
 from tests.support.clusters import NO_TABLE_COMPARISON, Cluster
 from tests.support.helpers import SEED, eventually
 from tests.verification.divergence import RECORDS, NondeterministicMachine, check, flip_bit, load, rewrite_first_row
@@ -123,7 +123,7 @@ def test_verify_reports_which_rows_are_corrupt_on_which_node(cluster: Cluster, t
 
     # So does the command, as text and as JSON.
     follower = next(number for number in cluster.nodes if number != cluster.leader())
-    server = ControlServer(cluster.nodes[follower], tmp_path / "control.sock")
+    server = make_control_server(cluster.nodes[follower], tmp_path / "control.sock")
     server.start()
     try:
         shown = CliRunner().invoke(main, ["-C", str(tmp_path), "verify"])
@@ -148,7 +148,7 @@ def test_verify_reports_which_rows_are_corrupt_on_which_node(cluster: Cluster, t
 def test_verify_fails_when_members_are_down(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = next(number for number in cluster.nodes if number != cluster.leader())
     down, last = (number for number in cluster.nodes if number != asked)
-    server = ControlServer(cluster.nodes[asked], tmp_path / "control.sock")
+    server = make_control_server(cluster.nodes[asked], tmp_path / "control.sock")
     server.start()
     try:
         sound = CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"])

@@ -55,7 +55,7 @@ def _index(about: str, written: str) -> ListIndex:
         raise invalid(about, written, error.message) from error
     with suppress(Rejected):  # The unwrapped text may not be an address.
         patterns.update(to_patterns(original_of(pattern), about))
-    return ListIndex([ListEntry(ALLOW, kind, pattern, "", "", "", 0, None) for kind, pattern in patterns], 0)
+    return ListIndex.of([ListEntry(ALLOW, kind, pattern, "", "", "", 0, None) for kind, pattern in patterns], 0)
 
 
 def _is_match(indexes: Mapping[str, ListIndex], entry: MailLogEntry) -> bool:

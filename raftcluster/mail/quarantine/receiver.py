@@ -138,7 +138,8 @@ class LmtpReceiver:
             while self._connections and not self._handover.is_node_ending() and time.monotonic() < end:
                 time.sleep(_DRAIN_SECONDS / 50)
             self._relay.connect(None)
-            self._handover.dispose(FormerServer(self._shut_down, is_idle=lambda: not self._connections))
+            former = FormerServer(self._shut_down, is_idle=lambda: not self._connections, retire=lambda: None)
+            self._handover.dispose(former)
 
     def _shut_down(self) -> None:
         self._loop.call_soon_threadsafe(self._stop.set)

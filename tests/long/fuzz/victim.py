@@ -20,6 +20,7 @@ from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.notifications.machine import NotificationsMachine
 from raftcluster.storage.ports import Entry, LogImage
+from tests.support.builders import make_observer
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 ME, PEERS = "b", ("a", "c", "d")
@@ -69,6 +70,7 @@ class Victim:
             MemoryLog(self.disk, auto=True),
             MemoryTables(self.disk, auto=True),
             ports,
+            observer=make_observer(),
             bounds=Bounds(ring=16, keep_entries=4),
         )
         self._committed: dict[int, tuple[bytes, int]] = {}

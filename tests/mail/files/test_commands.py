@@ -19,8 +19,8 @@ from raftcluster.config import reconciler
 from raftcluster.mail.files import extension as files_extension
 from raftcluster.mail.files import limits as files_limits
 from raftcluster.mail.files import writer
-from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.commands import run
 from tests.support.helpers import eventually
 from tests.support.parts import backend_of
@@ -38,7 +38,7 @@ class SharingNodes:
         for number in range(len(cluster)):
             cluster.stop(number)
             cluster.start(number, files=folder / f"mx{number}")
-        server = ControlServer(cluster[0], cluster.path(0) / "control.sock")
+        server = make_control_server(cluster[0], cluster.path(0) / "control.sock")
         server.start()
         stack.callback(server.close)
 

@@ -55,7 +55,7 @@ def test_regex_set_stays_correct_after_incremental_updates(monkeypatch: pytest.M
     compiled = None
     for _ in range(60):
         wanted ^= set(draw.sample(pool, draw.choice([1, 1, 15])))
-        compiled = ExpressionSet(wanted, compiled)
+        compiled = ExpressionSet.of(wanted, compiled)
         assert len(compiled.automata) <= len(wanted) // 2 + 2
         for text in texts:
             assert wanted.intersection(compiled.matching(text)) == wanted & matches[text]
@@ -63,10 +63,10 @@ def test_regex_set_stays_correct_after_incremental_updates(monkeypatch: pytest.M
 
 def test_updating_a_regex_set_compiles_only_new_patterns(monkeypatch: pytest.MonkeyPatch) -> None:
     patterns = firms(range(3_000))
-    first = ExpressionSet(patterns)
+    first = ExpressionSet.of(patterns)
     assert len(first.automata) == 3
-    assert ExpressionSet(patterns - firms(range(5)), first).automata == first.automata
-    second = ExpressionSet(patterns | {"/^new-firm/"}, first)
+    assert ExpressionSet.of(patterns - firms(range(5)), first).automata == first.automata
+    second = ExpressionSet.of(patterns | {"/^new-firm/"}, first)
     assert [len(each.patterns) for each in second.automata if each not in first.automata] == [1]
 
     runs: list[bytes] = []
@@ -82,6 +82,6 @@ def test_updating_a_regex_set_compiles_only_new_patterns(monkeypatch: pytest.Mon
 
 def test_regex_set_is_split_when_it_exceeds_the_automaton_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(expressions, "_AUTOMATON_STEPS", 10**9)
-    compiled = ExpressionSet({f"/^a{number}-.{{0,100}}b/" for number in range(400)})
+    compiled = ExpressionSet.of({f"/^a{number}-.{{0,100}}b/" for number in range(400)})
     assert len(compiled.automata) > 1
     assert compiled.matching("a399-xb") == ["/^a399-.{0,100}b/"]

@@ -13,8 +13,8 @@ from contextlib import closing
 
 import pytest
 
-from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.commands import run
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -27,7 +27,7 @@ Jan  8 12:00:01 mx1 postfix/smtp[3]: 4F2: to=<bob@example.net>, relay=mx.example
 
 
 def test_compressed_log_is_read_and_a_damaged_one_is_reported(tmp_path):
-    with Cluster(1) as cluster, closing(ControlServer(cluster[0], cluster.path(0) / "control.sock")) as server:
+    with Cluster(1) as cluster, closing(make_control_server(cluster[0], cluster.path(0) / "control.sock")) as server:
         server.start()
         directory = cluster.path(0)
         for suffix, library in {"gz": gzip, "bz2": bz2, "xz": lzma, "zst": zstd}.items():

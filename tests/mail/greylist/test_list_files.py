@@ -161,7 +161,7 @@ def test_parser_never_silently_drops_an_entry(line: str, about: str) -> None:
 def test_regex_prefilter_has_no_false_negatives(expression: str, matching: str, ending: str) -> None:
     assert is_match(expression, matching)
     assert required_ending(expression) == ending
-    assert all(ExpressionSet([expression]).may_match(matching[at:]) for at in range(len(matching) + 1))
+    assert all(ExpressionSet.of([expression]).may_match(matching[at:]) for at in range(len(matching) + 1))
 
 
 def test_import_removes_entries_only_with_the_sync_option(host: LocalHost, lists: GreylistLists, file: Path) -> None:

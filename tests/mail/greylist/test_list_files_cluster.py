@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftcluster.cli.main import main
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 from tests.support.served import program
@@ -31,7 +31,7 @@ def test_list_file_changes_reach_other_nodes(tmp_path: Path) -> None:
     file = tmp_path / "partners"
     file.write_text("spam.example REJECT\n/^mx\\d+\\./\n" + "".join(f"host{n}.example\n" for n in range(12_000)))
     with Cluster(tmp_path, 2) as cluster:
-        server = ControlServer(cluster.nodes[0], tmp_path / "control.sock", dict)
+        server = make_control_server(cluster.nodes[0], tmp_path / "control.sock")
         server.start()
         try:
             report = run("import", str(file), exit_code=12)

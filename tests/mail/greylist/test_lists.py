@@ -465,7 +465,7 @@ def test_explanation_names_the_entry_that_decided_the_lookup(
     kept: list[ListEntry], client: str, name: str, sender: str, recipient: str, opted_in_only: bool
 ) -> None:
     question = ListQuery(client, name, normal_sender(sender), normal_recipient(recipient))
-    ruling = ListIndex(kept, 10).rule(question, opted_in_only)
+    ruling = ListIndex.of(kept, 10).rule(question, opted_in_only)
     judged = [match_entry(entry, question, ruling, 10) for entry in kept]
     assert [each.entry for each in judged if each.decides] == ([] if ruling.entry is None else [ruling.entry])
     assert all(each.why for each in judged)

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from raftcluster.cli.main import main
-from raftcluster.server.control_server import ControlServer
+from tests.support.builders import make_control_server
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("logs"), 3) as running:
-        control = ControlServer(running.nodes[0], running.path(0) / "control.sock")
+        control = make_control_server(running.nodes[0], running.path(0) / "control.sock")
         control.start()
         yield running
         control.close()

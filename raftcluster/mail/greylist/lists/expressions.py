@@ -110,10 +110,7 @@ class ExpressionSet:
     """A set of compiled expressions. An unusable expression matches nothing."""
 
     def __init__(
-        self,
-        patterns: Collection[str],
-        previous: ExpressionSet | None = None,
-        before_compiling: Callable[[int], None] = lambda left: None,
+        self, patterns: Collection[str], previous: ExpressionSet | None, before_compiling: Callable[[int], None]
     ) -> None:
         """Compile the expressions, reusing automata from an earlier set where possible.
 
@@ -152,6 +149,11 @@ class ExpressionSet:
             self.literal_filter = previous.literal_filter
         elif len(self.automata) > _FEW_AUTOMATA:
             self.literal_filter = LiteralFilter([each.literals for each in self.automata])
+
+    @classmethod
+    def of(cls, patterns: Collection[str], previous: ExpressionSet | None = None) -> ExpressionSet:
+        """Compile the expressions without interruption, however long that takes."""
+        return cls(patterns, previous, before_compiling=lambda left: None)
 
     def _add(self, loose: dict[str, int], new: list[str], before_compiling: Callable[[int], None]) -> None:
         def with_steps() -> Iterator[tuple[str, int]]:

@@ -160,9 +160,9 @@ class ListIndex:
         self,
         entries: Iterable[ListEntry],
         now: int,
-        files: Iterable[KeyedEntries] = (),
-        delimiters: str = "",
-        compile_set: Callable[[TableKey, Collection[str]], ExpressionSet] = lambda _, patterns: ExpressionSet(patterns),
+        files: Iterable[KeyedEntries],
+        delimiters: str,
+        compile_set: Callable[[TableKey, Collection[str]], ExpressionSet],
     ) -> None:
         """Build the index. Each character in `delimiters` starts a recipient's extension, in addition to `+`.
 
@@ -194,6 +194,11 @@ class ListIndex:
         # Negative cache: names of recent clients that match no entry, by address. Clients recur, and most are unlisted.
         self._unlisted_clients: dict[str, str | None] = {}
         self._unlisted_recipients: set[bytes] = set()
+
+    @classmethod
+    def of(cls, entries: Iterable[ListEntry], now: int) -> ListIndex:
+        """Index a few entries, without files, and without reusing an earlier index."""
+        return cls(entries, now, (), "", lambda _, patterns: ExpressionSet.of(patterns))
 
     def rule(self, query: tuple[str, str | None, bytes | None, bytes], opted_in_only: bool) -> Ruling:
         """Look up a mail, which is given as the fields of a `ListQuery`.

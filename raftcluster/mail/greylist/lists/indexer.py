@@ -70,7 +70,7 @@ LONGEST_REST_SECONDS: Final = 1.0
 SHORTEST_REST_SECONDS: Final = 0.1
 """Pause after even the cheapest build, which also has the tick thread read all entries."""
 
-NOT_READY: Final = ListIndex((), 0)
+NOT_READY: Final = ListIndex.of((), 0)
 """Sentinel returned instead of an outdated index. No verdict may be based on it."""
 
 
@@ -130,7 +130,7 @@ class ListIndexer(Background):
         # Both locks are reentrant, because a signal handler may call in during a call.
         self._lock = threading.RLock()  # Held only briefly, because the tick thread also runs checks.
         self._building = threading.RLock()  # Keeps threads from duplicating a long build. Checks skip it.
-        self._contents = Contents(-1, [], {}, KeyedEntries(()), ListIndex((), 0))
+        self._contents = Contents(-1, [], {}, KeyedEntries(()), ListIndex.of((), 0))
         self._delimiters = ""
         # Each change replaces the token `_applied`. The index is current while `_indexed` is the same object.
         self._applied = object()

@@ -13,8 +13,8 @@ from raftcluster.codec import pack, unpack
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.records import plain
 from raftcluster.server.client_connection import ClientConnection
-from raftcluster.server.control_server import ControlServer
 from tests.long.fuzz.source import Source
+from tests.support.builders import make_control_server
 from tests.support.local_node import LocalNode
 from tests.support.program import CALLS
 
@@ -61,7 +61,7 @@ def _request(source: Source) -> Any:
 def _answer(body: bytes) -> tuple[int, Any]:
     node = LocalNode()
     node.held.set()
-    control = ControlServer(node, "unused")
+    control = make_control_server(node, "unused")
     of_root = cast(ClientConnection, SimpleNamespace(user=0))
     try:
         asked = protocol.request(unpack(body))
