@@ -141,11 +141,6 @@ def firewall_reconciler(
     return reconciler
 
 
-def invitation_resolver(metadata: dict[str, Any]) -> Callable[[str], list[str]] | None:
-    """Return the function that resolves an invited host's addresses, or None if no firewall needs them."""
-    return sockets.addresses if metadata.get("firewall") else None
-
-
 def _invited_hosts(view: ClusterView, invitations: Iterable[Invitation]) -> dict[str, int]:
     """Return the seconds until each invitation expires, by invited address.
 

@@ -7,14 +7,15 @@ __lazy_modules__ = [
     "raftcluster.hosts.firewall.nft",
     "raftcluster.lifecycle.forming.inviter",
     "raftcluster.lifecycle.forming.roster",
+    "raftcluster.lifecycle.inventory",
 ]
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from raftcluster.codec import Value
 from raftcluster.config.api import Config
 from raftcluster.config.rules import override
-from raftcluster.extension import RecordedFiles
 from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import installed_software
@@ -22,6 +23,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.forming.inviter import Inviter
 from raftcluster.lifecycle.forming.roster import Roster
+from raftcluster.lifecycle.inventory import read_running
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
@@ -35,13 +37,18 @@ from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.teardown.tombstone import Archive
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.membership.trust.recovery_statement import PrevailingHost, RecoveryInquiry
-from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
+from raftcluster.node.auditor import Auditor
+from raftcluster.node.extensions import Extensions
+from raftcluster.node.firewall_rules import firewall_reconciler
 from raftcluster.node.replication import Replication
 from raftcluster.node.storage import NodeStorage
 from raftcluster.node.voters import EngineVoters
+from raftcluster.objects.api import Objects
 from raftcluster.status import OptionalStatus
 from raftcluster.storage.directory import archive
+from raftcluster.transport import sockets
 from raftcluster.transport.mint import Signer
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import TlsStream
@@ -51,7 +58,10 @@ _KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown")
 
 
 class NodeMembership:
-    """Builds the components of `raftcluster.membership` for one node, and wires them together."""
+    """Builds the components of `raftcluster.membership` for one node, and wires them together.
+
+    It is their `LocalMember` and `AdmittingNode`, whose methods are documented on those protocols.
+    """
 
     def __init__(
         self,
@@ -59,28 +69,23 @@ class NodeMembership:
         replication: Replication,
         metadata: dict[str, Any],
         config: Config,
+        extensions: Extensions,
+        objects: Objects,
+        auditor: Auditor,
         *,
         features: Sequence[str],
         roster: Roster | None,
         nft: Nft | None,
         sign: Signer | None,
-        recorded_files: Sequence[RecordedFiles],
-        destroy_notes: Callable[[], Sequence[str]],
-        prepare_report: Callable[[], bool],
         catching_up: Callable[[], Sequence[str]],
-        inventory: Callable[[], Inventory],
-        on_refused: Callable[[str, str, str], None],
         on_destroyed: Callable[[], None],
     ) -> None:
         """Build the components. The caller starts those that `threads` returns.
 
         `metadata` is the content of node.json, and `features` are the features that the application supports. `sign`
-        replaces the child process that issues certificates. `destroy_notes` returns the extensions' additions to the
-        plan for destroying the cluster. `prepare_report` is passed on to the `Reconciler`, and `catching_up` and
-        `inventory` to the `Admission`.
-
-        `on_refused` is called for each host that is not allowed to join. `on_destroyed` must close the node and remove
-        its data, from another thread.
+        replaces the child process that issues certificates. `catching_up` implements the method of that name, because
+        the parts that know the answer are built later. `on_destroyed` must close the node and remove its data, from
+        another thread.
         """
         directory = storage.directory
         host = replication.runtime
@@ -91,27 +96,17 @@ class NodeMembership:
         self._replication = replication
         self._metadata = metadata
         self._config = config
+        self._extensions = extensions
+        self._auditor = auditor
+        self._catching_up = catching_up
+        self._has_firewall = bool(metadata.get("firewall"))
         self._listed_observers = roster.observers if roster else frozenset[str]()
 
-        divisibles = [kind for kind in recorded_files if isinstance(kind, Divisible)]
+        divisibles = [kind for kind in extensions.recorded_files if isinstance(kind, Divisible)]
 
         # The APIs for operators and applications.
         voters = EngineVoters(host, mesh)
-        resolve = invitation_resolver(metadata)
-        self.members = Members(
-            host,
-            resolve,
-            voters.steady_quorum,
-            features=features,
-            recorded_files=recorded_files,
-            on_moved=self._on_moved,
-            on_renaming=self._on_renaming,
-            on_clock_confirmed=voters.confirm_clock,
-            locate=self._locate,
-            stored_chain=keystore.readable_chain,
-            forget_given_up=self._forget_given_up,
-            answered_since=voters.answered_since,
-        )
+        self.members = Members(host, voters, self, features=features, recorded_files=extensions.recorded_files)
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(
             host,
@@ -121,26 +116,14 @@ class NodeMembership:
             voters.quorum,
             voters.answered_since,
             on_destroyed,
-            destroy_notes,
+            extensions.destroy_notes,
             divisibles,
         )
 
         # The components that handle join requests.
-        self._inviter = Inviter(host, metadata["cluster"], roster, lambda: self.members, mesh) if roster else None
-        self._admission = Admission(
-            host,
-            on_refused=on_refused,
-            answer=self.destruction.answer,
-            members=lambda: self.members,
-            quorum=voters.steady_quorum,
-            catching_up=catching_up,
-            form=self._inviter.answer if self._inviter else None,
-            hash_seed=lambda: replication.seed.record,
-            inventory=inventory,
-        )
-        self.certs = Certs(
-            host, directory.path, self._admission, hello=lambda: replication.machines_hello, quorum=voters.quorum
-        )
+        self._inviter = Inviter(host, metadata["cluster"], roster, self.members, mesh) if roster else None
+        self._admission = Admission(host, self.members, voters, self)
+        self.certs = Certs(host, voters, self._admission, directory.path, hello=lambda: replication.machines_hello)
 
         # The reconcilers bring this node's keys, voters and firewall in line with the members' table.
         software = installed_software.prefix_for(directory.path)
@@ -159,7 +142,7 @@ class NodeMembership:
             on_renamed=lambda name: directory.update_node(name=name),
             hello=replication.hello,
             features=features,
-            prepare_report=prepare_report,
+            prepare_report=objects.announce_migrations,
             sign=sign,
             resolve=mesh.resolver.addresses,
         )
@@ -286,26 +269,49 @@ class NodeMembership:
         if plan is not None:
             stream.send(plan)
         else:
-            address_change.serve_announcement(self._replication.runtime, stream, request, self._on_moved, self._locate)
+            address_change.serve_announcement(self._replication.runtime, stream, request, self.on_moved, self.locate)
 
-    def _locate(self, member: Member) -> Address:
-        """Return a member's address as this node knows it, even if the cluster has not recorded that address yet."""
+    def answer_question(self, stream: TlsStream, nonce: bytes, question: dict[Any, Value]) -> None:
+        if "form" in question and self._inviter is not None:
+            self._inviter.answer(stream, nonce, question["form"])
+        else:
+            stream.send({"answer": self.destruction.answer(stream, question)})
+
+    def on_refused(self, code: str, address: str, reason: str) -> None:
+        self._auditor.on_refused(code, address, reason)
+
+    def catching_up(self) -> Sequence[str]:
+        return self._catching_up()
+
+    def hash_seed(self) -> bytes | None:
+        return self._replication.seed.record
+
+    def inventory(self) -> Inventory:
+        return read_running(self._replication.runtime, self._replication.machines, self._extensions)
+
+    def invited_addresses(self, name: str) -> list[str] | None:
+        return sockets.addresses(name) if self._has_firewall else None
+
+    def stored_chain(self) -> Sequence[ManifestLink]:
+        return self._replication.keystore.readable_chain()
+
+    def locate(self, member: Member) -> Address:
         if member.node_id == self._metadata["node_id"] and self._storage.directory.read_node().get("announce"):
             return self.own_address
         return self.reconciler.address(member)
 
-    def _on_moved(self, node_id: str, address: Address) -> None:
+    def on_moved(self, node_id: str, address: Address) -> None:
         self.reconciler.on_moved(node_id, address)
         if self._firewall is not None:
             self._firewall.wake()
 
-    def _forget_given_up(self, name: str) -> Member | None:
+    def forget_given_up(self, name: str) -> Member | None:
         forgotten = self._inquiry.forget(name)
         if forgotten is not None and self._firewall is not None:
             self._firewall.wake()
         return forgotten
 
-    def _on_renaming(self, old: str, new: str, author: str) -> None:
+    def on_renaming(self, old: str, new: str, author: str) -> None:
         """Copy a member's config overrides to its new name.
 
         The member keeps using the overrides under its old name until it restarts.

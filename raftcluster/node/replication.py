@@ -66,7 +66,7 @@ class Replication:
         """
         directory = storage.directory
         self._storage = storage
-        self._machines = machines
+        self.machines = machines
         self._on_entry = surroundings.on_entry
         self._has_rejoined = bool(metadata.get(REJOINED))
         self._record = machine_record.check(directory, machines, storage.log.load, storage.tables)
@@ -273,7 +273,7 @@ class Replication:
         enabled = checkpoint_features(self._storage.tables)
         if any(map(is_migration, enabled)):
             self.replica.cut_beginning()
-            self.machines_hello = self._machines.hello(enabled)
+            self.machines_hello = self.machines.hello(enabled)
             self.mesh.describe(self.machines_hello)
 
     def _fetch_snapshot(self, peer: str) -> None:

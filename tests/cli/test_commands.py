@@ -433,7 +433,9 @@ def test_invite_asks_for_the_address_if_a_hostname_resolves_to_too_many_addresse
     run: Run, initialized_node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        initialized_node.members, "_resolve", lambda name: [f"192.0.2.{number}" for number in range(1, 18)]
+        initialized_node.members._node,
+        "invited_addresses",
+        lambda name: [f"192.0.2.{number}" for number in range(1, 18)],
     )
     refused = run("invite", "mx2")
     assert refused.exit_code == 4

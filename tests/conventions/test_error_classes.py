@@ -44,7 +44,7 @@ CODES: dict[type[RaftclusterError], str] = {
         chain-forked chain-unendorsed chain-unknown clock destroyed endorsed-another entry-exists
         fingerprint full has-genesis has-members id-reused incompatible incomplete itself joiner-bound
         key-known key-lost last-voter lease-lost malformed minted-already name-taken no-address
-        no-certificate no-directory no-file no-member no-part no-quorum-left no-voter node-known
+        no-certificate no-file no-member no-part no-quorum-left no-voter node-known
         not-asleep not-confirmed not-switched not-under-way nothing-to-recover observer other-manifest
         other-request other-secret out-of-order pin quorum-alive quorum-not-lost removed revision-mismatch
         slept-too-long token-exists token-expired token-name token-proof token-replayed token-revoked

@@ -10,17 +10,13 @@ import pytest
 from raftcluster.codec import unpack
 from raftcluster.errors import InProgress, Rejected, TryAgain, Unavailable
 from raftcluster.membership.api import Tokens
-from raftcluster.membership.certs import Certs
-from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.creation import init
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.transport.certificates import Token, certificate_hash
-from tests.support.builders import make_members
 from tests.support.certificate_simulator import joined_by
 from tests.support.local_host import LocalHost
-
-make_certs = partial(Certs, hello=lambda: {"schema": {}})
+from tests.support.membership_parts import make_certs, make_members
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +56,7 @@ def test_api_calls_raise_unavailable_before_the_cluster_is_initialized() -> None
 @pytest.mark.slow
 def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -> None:
     names = {"mx2.example.org": ["192.0.2.2", "2001:db8::2"]}
-    members = make_members(host, lambda name: names.get(name, []))
+    members = make_members(host, names=names)
     members.invite("MX2.example.org")
     members.invite("mx3.example.org", addresses=["192.0.2.3"])
     for name, addresses, refusal in (
@@ -134,7 +130,7 @@ def test_sole_member_can_be_moved_but_not_removed(host: LocalHost) -> None:
     assert (members.list()[0].host, members.list()[0].port) == ("mx1-new.example.org", 9778)
     with pytest.raises(Rejected) as caught:
         members.remove("mx1.example.org")
-    assert code(caught) == "last-voter"
+    assert code(caught) == "would-lose-quorum"
     with pytest.raises(Rejected) as caught:
         members.remove("mx9.example.org")
     assert code(caught) == "no-member"
@@ -153,8 +149,7 @@ def test_removing_a_live_voter_is_refused_while_one_of_four_is_down() -> None:
     host = LocalHost([ClusterMachine()])
     for command in log.commands:
         host.propose("cluster", unpack(command))
-    voters = frozenset(log.head().voters)
-    members = make_members(host, quorum=lambda: Quorum(voters, voters - {"n4"}))
+    members = make_members(host, down={"n4"})
     with pytest.raises(TryAgain, match="must endorse the next certificates") as caught:
         members.remove("mx3")
     assert code(caught) == "would-lose-quorum"

@@ -410,7 +410,7 @@ def test_malformed_join_message_is_refused_with_an_explanation(cluster: Membersh
         7,
         [],
         {},
-        {"token": "x"},
+        {"token": "x", "name": "mx2"},
         "join me",
         b"\0" * 1000,
         {"token": 1, "proof": b"", "name": []},

@@ -59,7 +59,7 @@ def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monke
         # A linked member with the same product is probably just slow to confirm.
         everyone = frozenset(each.node_id for each in node.members.list())
         with monkeypatch.context() as patched:
-            patched.setattr(node.members, "_quorum", lambda: Quorum(everyone, everyone))
+            patched.setattr(node.members._voters, "steady_quorum", lambda: Quorum(everyone, everyone))
             with pytest.raises(TryAgain, match=f"by all members yet; missing: {dead}") as caught:
                 node.members.enable_feature(FEATURE, deadline=0)
         assert caught.value.remedy.endswith("then try again")

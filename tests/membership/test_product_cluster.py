@@ -96,6 +96,6 @@ def test_setting_the_same_product_name_again_succeeds_without_a_quorum(
         members.rename_product(PRODUCT)
         assert reads == ["linearizable"]
         cluster.stop(1)
-        eventually(lambda: not members._quorum().has_quorum(), SECONDS)
+        eventually(lambda: not members._voters.steady_quorum().has_quorum(), SECONDS)
         members.rename_product(PRODUCT)
         assert reads == ["linearizable"]

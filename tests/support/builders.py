@@ -27,7 +27,6 @@ from raftcluster.mail.maillog.api import MailLog, MailLogBackend
 from raftcluster.mail.quarantine.alone import AloneReleases
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.backend import QuarantineBackend
-from raftcluster.membership.api import Members
 from raftcluster.notifications.api import Notifications, Subscriptions
 from raftcluster.server.control_server import ControlServer
 from raftcluster.storage.local import LocalDatabase, LocalStore
@@ -138,20 +137,6 @@ def make_local_store(path: Path) -> LocalStore:
 
 def make_leases(host: Host) -> Leases:
     return Leases(LeasesBackend(host, WaitQueues()))
-
-
-def make_members(host: Host, *arguments: Any, **named: Any) -> Members:
-    """Return the members' API of a host that has no links, no keys and no firewall."""
-    return Members(
-        host,
-        *arguments,
-        on_moved=lambda node_id, address: None,
-        on_renaming=lambda old, new, author: None,
-        on_clock_confirmed=lambda today: None,
-        stored_chain=tuple,
-        forget_given_up=lambda name: None,
-        **named,
-    )
 
 
 def make_notifications(host: Host) -> Notifications:

@@ -17,8 +17,6 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.membership.api import Tokens
-from raftcluster.membership.certs import Certs
-from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.joining.creation import init
 from raftcluster.membership.reconciliation.reconciler import Reconciler, VoterStatus
 from raftcluster.membership.state.machine import ClusterMachine
@@ -28,9 +26,9 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.ports import Address, Down, Up
-from tests.support.builders import make_members
 from tests.support.helpers import eventually, free_ports
 from tests.support.local_host import LocalHost
+from tests.support.membership_parts import make_admission, make_certs, make_members
 from tests.support.meshes import make_mesh
 
 SCHEMA = {"cluster": 1}
@@ -110,15 +108,7 @@ class MembershipNode:
         self.host = FakeRaftHost(engine, self.id)
         trust = self.keystore.trust()
         identity, roots = self.keystore.identity(trust.presented), self.keystore.roots(trust.trusted)
-        self.admission = Admission(
-            self.host,
-            clock=lambda: time.time() + clock_skew_s,
-            on_refused=lambda code, address, reason: None,
-            members=lambda: make_members(self.host),
-            catching_up=tuple,
-            hash_seed=lambda: None,
-            inventory=dict,
-        )
+        self.admission = make_admission(self.host, lambda: time.time() + clock_skew_s)
         self.about = about = {"product": node["product"], "schema": SCHEMA}
         self.mesh = make_mesh(identity, roots, tuple(node["listen"]), about)
         self.destroyed = threading.Event()
@@ -192,7 +182,7 @@ class MembershipCluster:
         self.engine.seats = {founder.id}
         founder.start()
         self.members, self.tokens = make_members(founder.host), Tokens(founder.host)
-        self.certs = Certs(founder.host, path, founder.admission, hello=lambda: {"schema": SCHEMA})
+        self.certs = make_certs(founder.host, path, founder.admission, SCHEMA)
         try:
             eventually(lambda: self.view().info is not None, what=f"the genesis: {founder.reconciler.alarms()}")
         except BaseException:

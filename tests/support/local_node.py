@@ -15,7 +15,6 @@ from raftcluster.mail.extensions import MailExtensions
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.membership.api import Tokens, administer
-from raftcluster.membership.certs import Certs
 from raftcluster.membership.teardown.tombstone import Tombstone
 from raftcluster.node.api import read_audit
 from raftcluster.node.backend import NodeBackend
@@ -25,11 +24,11 @@ from tests.support.builders import (
     make_config,
     make_greylist,
     make_leases,
-    make_members,
     make_notifications,
     make_quarantine,
 )
 from tests.support.local_host import LocalHost, MemoryRows
+from tests.support.membership_parts import make_certs, make_members
 from tests.support.parts import backend_of
 from tests.support.program import AUDIT_TRAILS, all_machines
 
@@ -79,7 +78,7 @@ class LocalNode:
         self.quarantine = make_quarantine(self.host)
         self.members = make_members(self.host)
         self.tokens = Tokens(self.host)
-        self.certs = Certs(self.host, hello=lambda: {"schema": {}})
+        self.certs = make_certs(self.host)
         self.teardown = LocalTeardown(self.id)
         self.backups = ScheduledBackups(
             BackupScheduler(backend_of(self.config.local), "test", lambda with_mail: iter(()), ())

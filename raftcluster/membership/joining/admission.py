@@ -30,13 +30,13 @@ from raftcluster.internal.old_releases import OLDEST, is_too_old_product
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.membership.api import Members, cluster_info, emptied_remedy, read_with, remove_for_rejoin
-from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.interface import DEFAULT_TOKEN_LIFETIME
 from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.absent_members import is_anyone_absent, left_out_warning, rotation_for_join
 from raftcluster.membership.joining.join_protocol import Bundle
+from raftcluster.membership.ports import AdmittingNode, Voters
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import lacking
 from raftcluster.membership.state.records import Invitation, Member, differences, rejected
@@ -74,36 +74,18 @@ class Admission:
     def __init__(
         self,
         host: Host,
+        members: Members,
+        voters: Voters,
+        node: AdmittingNode,
         *,
         clock: Callable[[], float] = time.time,
-        on_refused: Callable[[str, str, str], None],
-        answer: Callable[[TlsStream, dict[Any, Value]], Value] | None = None,
-        members: Callable[[], Members],
-        quorum: Callable[[], Quorum] | None = None,
-        catching_up: Callable[[], Collection[str]],
-        form: Callable[[TlsStream, bytes, Value], None] | None = None,
-        hash_seed: Callable[[], bytes | None],
-        inventory: Callable[[], comparison.Inventory],
     ) -> None:
-        """Connect to the rest of the node through callbacks.
-
-        `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
-        a tombstone, and `form(stream, nonce, question)` answers a host whose data directory is empty. `members()`
-        returns the API used to remove a member that rejoins. `quorum()` tells which members are up, and
-        `catching_up()` returns the linked members that are still receiving the cluster's data. `hash_seed()` returns
-        the record that an admitted host gets with its bundle, and `inventory()` what an invited host compares its data
-        with.
-        """
-        self._hash_seed = hash_seed
-        self._inventory = inventory
-        self._quorum = quorum or self._everyone
-        self._catching_up = catching_up
-        self._form = form
+        """Connect to the node. `members` is used to remove a member that rejoins."""
         self._host = host
-        self._clock = clock
-        self._on_refused = on_refused
-        self._answer = answer
         self._members = members
+        self._voters = voters
+        self._node = node
+        self._clock = clock
         # Held from a removal until the matching invitation, so that a retried request finds both or neither.
         self._replacing = threading.Lock()
         self._changed = threading.Condition()
@@ -138,11 +120,9 @@ class Admission:
             elif fields == {"member"}:
                 stream.send({"member": self._is_member(message["member"])})
             elif fields == {"compare"}:
-                comparison.answer(stream, nonce, message["compare"], self._host, self._inventory)
-            elif fields == {"form"} and self._form is not None:
-                self._form(stream, nonce, message["form"])
-            elif len(fields) == 1 and self._answer is not None:
-                stream.send({"answer": self._answer(stream, message)})
+                comparison.answer(stream, nonce, message["compare"], self._host, self._node.inventory)
+            elif len(fields) == 1:
+                self._node.answer_question(stream, nonce, message)
             elif "returning" in fields:
                 self._readmit(protocol.parse(message, protocol.READMISSION), nonce, stream)
             else:
@@ -225,7 +205,7 @@ class Admission:
             return admit()
         except TryAgain as error:
             view = self._host.query("cluster", ClusterView.read)
-            if error.code != "aborted" or not is_anyone_absent(view, self._quorum()):
+            if error.code != "aborted" or not is_anyone_absent(view, self._voters.steady_quorum()):
                 raise
         with outside_once():  # The first attempt has used the caller's request id.
             return admit()
@@ -311,7 +291,7 @@ class Admission:
                 error.remedy = emptied_remedy(namesake.name)
             raise
         if own_address is not None:
-            self._members().move(self._host.id, *own_address, reason=MOVE_REASON, author=asked["name"])
+            self._members.move(self._host.id, *own_address, reason=MOVE_REASON, author=asked["name"])
         return self.bundle(asked["node"], number, [request_fingerprint(asked["request"])], _progress(stream))
 
     def _try_addresses(self, asked: dict[str, Any], stream: TlsStream) -> Address | None:
@@ -329,7 +309,9 @@ class Admission:
         members = [member for member in view.live().values() if member.node_id != asked["node"]]
         advertised = (asked["host"], asked["port"])
         reached = to_address(asked["reached"], "reached")
-        tried = address_trial.as_member(stream, members, self._quorum().up, asked["name"], advertised, reached)
+        tried = address_trial.as_member(
+            stream, members, self._voters.steady_quorum().up, asked["name"], advertised, reached
+        )
         if tried.obstacle is not None:
             if "former" not in asked:
                 raise tried.obstacle
@@ -386,7 +368,7 @@ class Admission:
         check_key_accepted(_proven_member(view, member.node_id, proven), view.time)
         while time.monotonic() < end:
             try:
-                found = remove_for_rejoin(self._members(), member.node_id, limits.JOIN_SECONDS, member.name, reason)
+                found = remove_for_rejoin(self._members, member.node_id, limits.JOIN_SECONDS, member.name, reason)
                 _check_not_removed(found)  # An operator may have removed it since the check above.
                 return
             except OutcomeUnknown:  # The removal is safe to retry.
@@ -411,18 +393,13 @@ class Admission:
             return
         if token.used_by is not None:
             return
-        quorum = self._quorum()
+        quorum = self._voters.steady_quorum()
         view = self._host.query("cluster", ClusterView.read)
-        if rotation := rotation_for_join(view, quorum, self._catching_up, is_rejoining=is_rejoining):
+        if rotation := rotation_for_join(view, quorum, self._node.catching_up, is_rejoining=is_rejoining):
             reason = REJOIN_REASON if is_rejoining else ABSENT_REASON
             command = attributed(["rotate", str(uuid.uuid4()), *rotation], author, self._host.name, reason)
             # A retry may not need this command, so it must not use up a request id of the caller's `once` block.
             self._host.propose("cluster", command, id=uuid.uuid4().bytes)
-
-    def _everyone(self) -> Quorum:
-        """Return a quorum in which all members are up."""
-        members = frozenset(self._host.query("cluster", ClusterView.read).live())
-        return Quorum(members, members)
 
     def _invitation(self, token_id: str) -> Invitation | None:
         if not token_id.isalnum():
@@ -499,7 +476,7 @@ class Admission:
             raise busy(view.pending)  # It might end just before `return` is applied, which would then start another.
         self._check_endorsers(view, returning)
         ranks = {"observer": 0, "learner": 1, "voter": 2}
-        behind = {*self._catching_up()} - {returning.node_id}
+        behind = {*self._node.catching_up()} - {returning.node_id}
         for member in view.live().values():
             if member.node_id in behind and ranks[member.role] >= ranks[returning.role]:
                 raise try_again(
@@ -514,7 +491,7 @@ class Admission:
         if view.head is None:
             return
         endorsers = view.chain_voters()
-        up = [*self._quorum().up, returning.node_id]
+        up = [*self._voters.steady_quorum().up, returning.node_id]
         if not is_endorsed(endorsers, up):
             missing = " and ".join(sorted(view.members[node_id].name for node_id in endorsers if node_id not in up))
             raise try_again(
@@ -552,7 +529,7 @@ class Admission:
 
     def _send_bundle(self, stream: TlsStream, bundle: Bundle) -> None:
         """Send the host its bundle, and wait for it to confirm that it has stored it."""
-        stream.send({"bundle": bundle.message(), HASH_SEED: self._hash_seed()})
+        stream.send({"bundle": bundle.message(), HASH_SEED: self._node.hash_seed()})
         stream.receive()
 
     def _wait(self, seen: int, seconds: float = protocol.PROGRESS_INTERVAL) -> bool:
@@ -568,7 +545,7 @@ class Admission:
     def _refuse(self, stream: TlsStream, error: RaftclusterError) -> None:
         text = printable(error.message)  # It may quote the request, which anyone can send.
         log.warning("refused %s: %s: %s", stream.address, error.code, text)
-        self._on_refused(error.code, peer_host(stream), text)
+        self._node.on_refused(error.code, peer_host(stream), text)
         stream.close_with({"refused": error.code, "text": error.message, "remedy": error.remedy})
 
 

@@ -17,7 +17,6 @@ from typing import Any, cast
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected, Unavailable
 from raftcluster.membership.joining import join
-from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.joining.join_protocol import (
     JOIN,
     JOIN_CONTEXT,
@@ -54,8 +53,8 @@ from tests.long.fuzz.material import (
     TOKEN,
 )
 from tests.long.fuzz.source import Source
-from tests.support.builders import make_members
 from tests.support.local_host import LocalHost
+from tests.support.membership_parts import make_admission
 
 CLUSTER_INFO = ["c1", "mail", True, "mta/1", 1, "standalone", FOUNDER]
 NONCE = bytes(16)
@@ -210,15 +209,7 @@ def _request(source: Source) -> None:
         host.propose("cluster", ["rotate", "tx", [], True])
     talk = _ScriptedStream([])
     talk.answers = iter(_asked(source, talk))
-    Admission(
-        host,
-        clock=lambda: NOW_MS / 1000,
-        on_refused=lambda code, address, reason: None,
-        members=lambda: make_members(host),
-        catching_up=tuple,
-        hash_seed=lambda: None,
-        inventory=dict,
-    ).join(cast("TlsStream", talk))
+    make_admission(host, lambda: NOW_MS / 1000).join(cast("TlsStream", talk))
     assert "nonce" in talk.heard[0]
     assert len(talk.heard) <= 3
     assert all(set(answer) & {"nonce", "refused", "progress", "bundle", "chain"} for answer in talk.heard)
