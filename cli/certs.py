@@ -134,7 +134,7 @@ def _wait(certificates: Any, number: int) -> None:
         except InProgress, Unavailable:
             with suppress(Unavailable):
                 text = certificates.progress(number)
-                if text not in (last, f"generation {number}: in force"):
+                if text != last and certificates.show().generation < number:
                     progress(text)
                 last = text
         else:

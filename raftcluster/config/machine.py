@@ -97,6 +97,8 @@ assert limits.TRANSACTION_KEYS < CONFIG_CHANGES, "The list of changes holds the 
 
 
 NAME: Final = "config"
+OTHER_TYPE_REMEDY: Final = "raise its version"
+"""The remedy by which callers recognize the rejection of a second type of one version. The log stores it."""
 VALUES: Final = "values"
 HISTORY: Final = "history"
 KEPT: Final = "kept"
@@ -642,7 +644,7 @@ def _register(tables: Tables, prefix: Value, version: Value, document: Value) ->
                 raise InvalidValue(
                     f"the schema of {prefix} has version {version} and is another",
                     subject=prefix,
-                    remedy="raise its version",
+                    remedy=OTHER_TYPE_REMEDY,
                 )
             return version
     below = prefix.encode() + b"/", prefix.encode() + b"0"

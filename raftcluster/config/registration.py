@@ -33,7 +33,8 @@ NEW_NAME_REMEDY: Final = (
 )
 CONFIRM_SECONDS: Final = 2.0
 """Timeout for the linearizable read that checks whether the cluster's type really is newer than this process's."""
-_VERSION_TITLE: Final = re.compile(r"version (\d{1,10}) of the type", re.ASCII)
+_TITLE: Final = "version {} of the type"
+_VERSION_TITLE: Final = re.compile(_TITLE.format(r"(\d{1,10})"), re.ASCII)
 """Pattern of a schema title that records the application's version of the type.
 
 Such a title is added if that version differs from the stored version number. See `_successor`.
@@ -126,7 +127,7 @@ def _successor(known: Schema | None, prefix: str, version: int, document: dict[s
         # A different type with the same version gets the same number, so that the state machine rejects it.
         number = known.version if version_of(known) == version else max(version, known.version + 1)
     if number != version:
-        document = {**document, "title": f"version {version} of the type"}
+        document = {**document, "title": _TITLE.format(version)}
     return Schema(prefix, number, document)
 
 

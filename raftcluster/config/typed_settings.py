@@ -23,7 +23,7 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, overload
 
 from raftcluster.codec import Value
-from raftcluster.config.machine import NAME, SCHEMAS, VALUES, read_schema
+from raftcluster.config.machine import NAME, OTHER_TYPE_REMEDY, SCHEMAS, VALUES, read_schema
 from raftcluster.config.paging import PageBudget
 from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
@@ -57,8 +57,6 @@ _INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
 _PYDANTIC_INTEGER_PATTERN: Final = "[-+]?[0-9]+"
 """Pattern for integer dict keys in a pydantic model. Unlike msgspec, pydantic accepts leading zeros and any length."""
 _RAISE_VERSION: Final = "if the program's type allows this now, register it with a higher version"
-_OTHER_TYPE_REMEDY: Final = "raise its version"
-"""The remedy with which the state machine rejects a second type of the same version. It is replicated, and so fixed."""
 
 ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
 """A function that runs `read_values` on the node."""
@@ -228,7 +226,7 @@ class TypedSettings:
         except OutcomeUnknown as error:  # The next `load` registers again, so the outcome does not matter.
             raise Unavailable(error.message, subject=prefix, remedy="try again") from error
         except Rejected as error:
-            if error.remedy != _OTHER_TYPE_REMEDY:
+            if error.remedy != OTHER_TYPE_REMEDY:
                 raise by_code(error, KINDS) from error
             raise InvalidValue(
                 f"the fields of {model.__name__} differ from those that the cluster has "

@@ -22,6 +22,9 @@ NOT_ENABLED: Final = "not-enabled"
 """The code for a call of an object that some members do not support, or that is meant for another version of it."""
 NO_MACHINE: Final = "no-machine"
 """The code for a call of an object or a state machine that the node does not run, as before a `Migration` adds it."""
+BAD_KEY: Final = "a key of {length} bytes in {table}"
+LARGE_RESULT: Final = "an answer of {size} bytes"
+"""Two rejections without a code of their own. The log stores their wording, so callers recognize them by it."""
 PASSING_MEMBERSHIP_CODES: Final = frozenset(
     [
         "aborted",

@@ -23,6 +23,7 @@ from raftcluster.lifecycle.examination import Part, read_evidence
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.tables import ClusterTables
+from raftcluster.node.alarms.alarm import BETWEEN_SIDES
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.sector_file import SectorFile
 
@@ -187,7 +188,7 @@ def _sides(found: Disagreement, names: Mapping[str, str]) -> str:
     for group in found.groups:
         members = sorted(names.get(node, node) for node in group)
         sides.append(" + ".join(members))
-    return " and ".join(sorted(sides))
+    return BETWEEN_SIDES.join(sorted(sides))
 
 
 def _cause(name: str, reason: str) -> str:

@@ -104,14 +104,18 @@ class PolicyConnection:
         is_paused = self._is_backed_up or len(self._waiting) >= POLICY_WAITING_READS
         return (0 if is_paused or self.has_eof else EPOLLIN) | (EPOLLOUT if self.unsent else 0)
 
-    def overdue(self, now: float, idle_seconds: float, request_seconds: float) -> str | None:
-        """Return why the client should be disconnected for exceeding a timeout, or None if it has exceeded none."""
+    def overdue(self, now: float, request_seconds: float) -> str | None:
+        """Return how the client has exceeded the timeout of a request, or None if it has not."""
         waited = now - self._since
         if len(self.unsent) > POLICY_UNSENT_BYTES and waited > request_seconds:
             return "is not reading its answers"
         if not self.is_checking and self._parser is not None and waited > request_seconds:
             return "did not finish its request"
-        return "is idle" if waited > idle_seconds else None
+        return None
+
+    def is_idle(self, now: float, idle_seconds: float) -> bool:
+        """Return True if nothing has happened on the connection for more than `idle_seconds`."""
+        return now - self._since > idle_seconds
 
     def _proceed(self, parser: Parser, now: float) -> None:
         while not self.is_checking and len(self.unsent) <= POLICY_UNSENT_BYTES:

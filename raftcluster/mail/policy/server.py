@@ -472,11 +472,11 @@ class PolicyServer:
     def _sweep(self) -> None:
         now = time.monotonic()
         for connection in list(self._connections):
-            if reason := connection.overdue(now, self._idle_seconds, self._request_seconds):
-                if reason == "is idle":
-                    self._counts["idle"] += 1
-                else:
-                    self.warn("unended", f"the client {reason}; it is disconnected")
+            if reason := connection.overdue(now, self._request_seconds):
+                self.warn("unended", f"the client {reason}; it is disconnected")
+                self._poller.disconnect(connection)
+            elif connection.is_idle(now, self._idle_seconds):
+                self._counts["idle"] += 1
                 self._poller.disconnect(connection)
         if self._file is not None and (listener := self._file.renew()) is not None:
             self._poller.replace_listeners(listener)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.status import AlarmRow
 
 Key = tuple[str, str]
 """The code and the subject, which together identify an alarm."""
+BETWEEN_SIDES: Final = " and "
+"""Joins the two sides in the subject of an alarm. Members exchange only the joined text, so it cannot change."""
 
 
 class ClusterAlarm(NamedTuple):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from raftcluster.internal.reporting.steps import some_names
-from raftcluster.node.alarms.alarm import ClusterAlarm, Key
+from raftcluster.node.alarms.alarm import BETWEEN_SIDES, ClusterAlarm, Key
 from raftcluster.node.alarms.debouncer import to_line
 
 
@@ -21,7 +21,7 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
     joined: dict[Key, ClusterAlarm] = {}
     by_code: dict[str, dict[str, ClusterAlarm]] = {}
     for alarm in alarms:
-        concerned = [name for name in alarm.subject.split(" and ") if name in observers]
+        concerned = [name for name in alarm.subject.split(BETWEEN_SIDES) if name in observers]
         for name in concerned:
             by_code.setdefault(alarm.code, {}).setdefault(name, alarm)
         if not concerned:

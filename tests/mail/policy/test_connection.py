@@ -13,7 +13,7 @@ def test_backpressure_is_applied_to_a_client_that_stops_reading():
     connection.data_received(REQUEST * 3, 0.0)
     assert connection.events() == EPOLLIN | EPOLLOUT
     connection.data_received(REQUEST, 0.0)
-    assert connection.overdue(6.0, 600.0, 5.0) == "is not reading its answers"
+    assert connection.overdue(6.0, 5.0) == "is not reading its answers"
     for _ in range(4):
         assert (connection.unsent.count(b"action="), connection.events()) == (1, EPOLLOUT)
         connection.data_sent(len(connection.unsent), 0.0)

@@ -81,6 +81,10 @@ Put = Callable[[list[list[Value]], list[Value] | None], list[int]]
 """The signature of `RecordRows.put`, which merges a batch of records into the cluster's."""
 
 
+class _KnownFault(ValueError):
+    """A fault that says more about a file's first line than that it is not the header of an export."""
+
+
 def exported(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
     """Return the lines of a file with all records that `page(after=...)` returns."""
     if form not in ("jsonl", "csv"):
@@ -313,7 +317,7 @@ def _read(file: BinaryIO, here: dict[str, Value], on_fault: Callable[[Rejected],
             on_fault(_line_error(number, "there is more data after the last line"))
         try:
             if not line.endswith("\n"):
-                raise ValueError("is cut, or longer than any record")
+                raise _KnownFault("is cut, or longer than any record")
             if place == 0:
                 form = "jsonl" if line.startswith("{") else "csv"
                 _check_header(_values(form, _HEADER, line, MAGIC), here)
@@ -332,10 +336,10 @@ def _read(file: BinaryIO, here: dict[str, Value], on_fault: Callable[[Rejected],
                 yield _record(*_values(form, _COLUMNS, line))
                 count += 1
         except (ValueError, TypeError, LookupError, error, RecursionError) as wrong:
-            reason = str(wrong) if type(wrong) is ValueError else "is not a record"
+            reason = str(wrong) if type(wrong) in (ValueError, _KnownFault) else "is not a record"
             if place > 0:
                 on_fault(_line_error(number, reason))
-            elif reason.startswith(("is of version", "is cut")):
+            elif isinstance(wrong, _KnownFault):
                 raise _line_error(number, reason) from wrong
             else:
                 remedy = "nothing was imported; `greylist move-in` reads plain CSV and the files of other greylisters"
@@ -348,7 +352,7 @@ def _read(file: BinaryIO, here: dict[str, Value], on_fault: Callable[[Rejected],
 def _check_header(values: list[Any], here: dict[str, Value]) -> None:
     version, _, _, *networks = values
     if version != VERSION:
-        raise ValueError(f"is of version {version!r:.20}, not {VERSION}")
+        raise _KnownFault(f"is of version {version!r:.20}, not {VERSION}")
     for name, there in zip(("network4", "network6"), networks, strict=True):
         if there != here[name]:
             raise Rejected(
