@@ -172,7 +172,7 @@ def join(
         dry_run: If true, only find out what the cluster would replace, and return that as `replaced`, with an empty
             `node_id`. Nothing changes, and the token stays usable. This needs `keep_data`. The cluster of one may be
             running, if it has a control socket, as a `Service` does.
-        reason: Why the node joins, in at most 253 bytes. It is recorded in the audit trail.
+        reason: Why the node joins. The audit trail records its first 253 bytes.
         progress: Called with the text of each warning. The addresses are tested in both directions, with a warning for
             each one that is replaced or does not answer.
 

@@ -158,6 +158,12 @@ def test_token_with_an_unknown_root_is_rejected_after_two_connections(
     assert join_refusal(cluster, Token(token.id, token.secret, secrets.token_bytes(32))).code == "fingerprint"
 
 
+def test_long_or_invalid_reason_does_not_fail_a_join(cluster: MembershipCluster) -> None:
+    join_host(cluster, cluster.members.invite("mx2.example.org"), reason="\udcff" + "ä" * 500)
+    (entry,) = [each for each in cluster.members.log() if each.action == "join"]
+    assert entry.reason == "\\udcff" + "ä" * 123
+
+
 def test_token_from_another_cluster_is_rejected_and_stays_unused(cluster: MembershipCluster) -> None:
     cluster.members.invite("mx2.example.org")
     other = MembershipCluster(cluster.folder / "other")

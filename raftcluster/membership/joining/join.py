@@ -45,6 +45,7 @@ from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.internal.system.launcher import reuse_command
+from raftcluster.internal.utf8 import truncate
 from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining.join_protocol import (
     CHAIN_UNKNOWN,
@@ -209,7 +210,7 @@ def join(
         name: The node's name, which must match the invitation.
         offer: Called with whether the cluster has mail, and its schemas. Returns what the application runs there.
         firewall: The result of the firewall's pre-installation check, or None for a node without firewall rules.
-        reason: A string of up to 253 bytes for the audit trail.
+        reason: A string for the audit trail, which gets its first 253 bytes.
         former: The joiner's previous membership, which is removed. In that case the joiner creates the token itself.
         check: Called before the token is used, and may raise to give up.
 
@@ -222,8 +223,6 @@ def join(
         LinkRefused: The member refused the connection.
         StorageRefusal: The directory is in use, or is not empty.
     """
-    if len(reason.encode("utf-8", "surrogatepass")) > limits.NAME_BYTES:
-        raise rejected("malformed", f"the reason is longer than {limits.NAME_BYTES} bytes", subject="reason")
     arguments = [token.id, name, list(listen), list(advertise), product, firewall is not None, arbiter]
     if joined := _earlier_result(Path(path), arguments):
         confirm_join(DataDirectory.look(path), address, progress)
@@ -262,7 +261,7 @@ def join(
             }
             # A member refuses unknown fields, so send the optional ones only when they are needed.
             if reason:
-                asked["reason"] = reason
+                asked["reason"] = truncate(reason, limits.NAME_BYTES)  # A member refuses a longer field.
             if feature_names := checked(features):
                 asked["features"] = feature_names
             if opening.get("trial") and stream.address:
