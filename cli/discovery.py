@@ -178,7 +178,7 @@ def inspect(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
 def preflight(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     """Check whether HOSTS can become nodes.
 
-    Checks names, SSH, privileges, Python, disk, clock and firewall. Also checks that all hosts can reach each other on
+    Checks names, SSH, privileges, tools, disk, clock and firewall. Also checks that all hosts can reach each other on
     the cluster port, for which each host listens on it briefly. Changes nothing.
 
     Prints one result per host and check, and a remedy for each failure. The exit code is 16 if a check fails.

@@ -160,7 +160,7 @@ class StorageFailed(StorageRefusal):
 
 
 class Removed(Refusal):
-    """This node was removed from its cluster. It has stopped, and will not start until it joins again."""
+    """This node was removed from its cluster. It has stopped, and must join again or go on alone."""
 
     code = "removed"
     exit_code = 13

@@ -10,14 +10,7 @@ PAGE = ROOT / "docs" / "reference" / "exit-codes.md"
 HEADER = """# Exit codes
 
 This page lists the exit codes of `raftcluster`, and the Python exception that belongs to each of them. Use it when a
-script has to react to a failure. Four codes tell you what became of a change:
-
-| exit | the change | what to do |
-|---|---|---|
-| 4 | was not applied | Correct the command. |
-| 5 | was not applied | Try again later. |
-| 6 | may have been applied | Check. A membership command is safe to run again. |
-| 20 | was committed, and is still in progress | Wait, or run the command again. |
+script has to react to a failure. The codes 4, 5, 6 and 20 tell you what became of a change.
 
 A command that fails prints one line on standard error, which names the cause and the remedy. Its wording may change
 between releases, but the error's code does not: `"code"` in the output of `--json`, and `error.code` in Python.

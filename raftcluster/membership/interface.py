@@ -237,8 +237,8 @@ class MembersInterface(ABC):
     ) -> Member:
         """Remove a member from the cluster, and wait for the removal to complete (see `membership.changes.removal`).
 
-        The member may be down, or be the leader. Its node stops when it learns of the removal, and will not start until
-        it has joined again. When the call returns, the cluster survives the loss of any minority of its voters. If that
+        The member may be down, or be the leader. Its node stops when it learns of the removal, and must then join again
+        or go on alone. When the call returns, the cluster survives the loss of any minority of its voters. If that
         takes new certificates, as when four voters become three, the call waits up to 40 s more for them.
 
         A member that is down may have the only copy of held mail. The alarm `quarantine-copies` in `status()` counts

@@ -145,7 +145,8 @@ class NodeInterface(ABC):
 
         Raises:
             Unavailable: The node cannot provide this consistency within the deadline.
-            Rejected: In another process, there is no such machine or table, or the machine is built in.
+            TryAgain: The node has no such machine.
+            Rejected: In another process, there is no such table, or the machine is built in.
         """
 
     @abstractmethod

@@ -56,8 +56,7 @@ main(Path(job), Path(answer), int(ahead))
 class NotReplayed(UserWarning):
     """`Cluster.check` could not replay a state machine in another process. The message says why.
 
-    The nodes were still compared with each other. This warning is displayed but never raised, even if warnings are
-    configured as errors.
+    The nodes were still compared with each other.
     """
 
 
