@@ -386,8 +386,15 @@ def schema() -> None:
 def unregister(prefix: str) -> None:
     """Let an earlier release of your program register its settings.
 
-    The cluster keeps the newest type that a program has registered for PREFIX. Run this after downgrading all hosts to
-    an earlier release, and then restart the program on one host. No values are changed.
+    The cluster checks values by the newest type that a program has registered for PREFIX. This command changes no
+    values. To go back to an earlier release of your program:
+
+    \b
+      1. Change or delete the values that only the newer release accepts.
+      2. Start the earlier release on all hosts.
+      3. Delete the keys that only the newer release has, and their overrides.
+      4. Run this command on any host.
+      5. Restart your program on one host, so that it registers the earlier type.
     """
     version = control().config.unregister(prefix)
     output.result(

@@ -15,7 +15,7 @@ its title in `raftcluster status`. [Monitoring](../cluster/monitoring.md#alarms)
 
 An alarm is a warning, unless its entry says **critical**: then a node cannot decide together with the cluster, or nodes
 decide by different data. Unless its entry says otherwise, an alarm begins when its cause has lasted for 2 s, and ends
-by itself when the cause is gone.
+by itself when the cause is gone. Its text names the hosts, files or errors concerned.
 
 <!-- `./run docs` generates this page. -->
 """

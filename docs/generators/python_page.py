@@ -134,8 +134,9 @@ AREAS = (
         purpose="Use these names to share settings, to hold leases and to notify other nodes.",
         guide="the guides to [configuration](../../python/configuration.md) and [leases](../../python/leases.md)",
         names="""
-            Config RevisionMismatch config.rules.InvalidValue Leases Lease LeaseHeld LeaseLost Notifications
-            Notification node.config.local
+            Config RevisionMismatch config.rules.InvalidValue config.rules.ValueTooLarge config.rules.CyclicValue
+            config.rules.NodeLocal config.rules.Forgotten config.rules.BlobMissing
+            Leases Lease LeaseHeld LeaseLost Notifications Notification node.config.local
         """,
     ),
     Area(
@@ -267,6 +268,8 @@ PARTS = {
 HANDLES = ("Worker", "Client")
 METHODS_OF_TYPES = ("close", "aclose")
 """The methods that the entries of `raftcluster.types` show beside their fields and operators."""
+TYPES_WITH_CALLS = ("types.SshConnection",)
+"""The entries of `raftcluster.types` that show all their methods, because no other entry describes them."""
 CONSTRUCTED = """
     objects.Replicated objects.Table testing.Cluster Migration Service ServiceProcess Worker WorkerServer Client
     Envelope SmtpDelivery RaftclusterError extension.FeatureTable
@@ -322,7 +325,7 @@ def members(name: str) -> dict[str, Definition]:
         found = {
             key: each for key, each in own.items() if key == "__init__" or is_for_workers(key) == (name == "Worker")
         }
-    if name.startswith("types."):
+    if name.startswith("types.") and name not in TYPES_WITH_CALLS:
         found = {key: each for key, each in found.items() if each.is_field or key in (*METHODS_OF_TYPES, *shown)}
     return {key: each for key, each in found.items() if key in shown or not key.startswith("_")}
 

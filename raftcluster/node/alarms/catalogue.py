@@ -80,8 +80,7 @@ _MEMBERS_AND_QUORUM: Final = (
         is_measured=True,
         rank=5,
         meaning="""
-            A member has not participated for 7 s. The text says whether it is still running, and how many more voters
-            may fail. A host that has just joined has 10 minutes for its first start.
+            A member has not participated for 7 s. A host that has just joined has 10 minutes for its first start.
             """,
         remedy="""
             Take [the next step](../cluster/repair.md#the-next-step), which is usually to start the member's
@@ -133,9 +132,9 @@ _MEMBERS_AND_QUORUM: Final = (
             place, unless the node is still joining.
             """,
         remedy="""
-            Take [the next step](../cluster/repair.md#the-next-step) that `status` shows on this host. If the
-            host was removed or the cluster was destroyed while the host was down, [delete its
-            node](../cluster/members.md#clear-a-host) instead.
+            Take [the next step](../cluster/repair.md#the-next-step) that `status` shows on this host. If the host was
+            removed or its cluster has ended, let it [go on alone](../cluster/members.md#leave-with-the-data), or
+            [clear it](../cluster/members.md#clear-a-host).
             """,
     ),
     AlarmKind(
@@ -188,19 +187,18 @@ _MEMBERS_AND_QUORUM: Final = (
     AlarmKind(
         "observers-down",
         meaning="""
-            One or more [observers](../cluster/members.md#observers), which are members that never vote, have been
-            silent for 7 s. One warning covers all of them. The quorum is not affected.
+            One or more [observers](../cluster/members.md#observers) have been silent for 7 s. One warning covers all of
+            them. The quorum is not affected.
             """,
         remedy="""
-            Start them, or check the network path to them. Remove an observer that is gone for good with
-            `raftcluster members remove NAME`.
+            Start them, or check the network path to them. Remove an observer that is gone for good.
             """,
     ),
     AlarmKind(
         "observers-CODE",
         meaning="""
             One or more observers have the alarm with the code CODE. For example, `observers-storage` stands for
-            [`storage`](#storage). This alarm is always a warning, and its text names the observers.
+            [`storage`](#storage). This alarm is always a warning.
             """,
         remedy="Follow the entry for CODE on those hosts.",
     ),
@@ -212,8 +210,7 @@ _MEMBERS_AND_QUORUM: Final = (
             """,
         remedy="""
             If so, run `raftcluster destroy --keep-software` on that host, and make sure that the name you confirm is
-            that of the unwanted cluster. Then [replace the member](../cluster/members.md) with the emptied host, as
-            the text describes.
+            that of the unwanted cluster. Then [replace the member](../cluster/members.md) with the emptied host.
 
             The alarm also names a host that runs another cluster although it is on the roster, or was given up by
             `recover`. That host may have data that you need, so do not destroy it, but [let it
@@ -226,13 +223,11 @@ _MEMBERS_AND_QUORUM: Final = (
         is_shared=True,
         meaning="""
             `raftcluster recover` was run on another member, which continues as a separate cluster. This node still
-            belongs to the old cluster, and [accepts no changes](../cluster/repair.md#if-old-members-return).
+            belongs to the old cluster, and accepts no changes.
             """,
         remedy="""
-            To move this host to the recovered cluster, [invite it there and let it
-            rejoin](../cluster/repair.md#recover-from-a-lost-majority). To keep the old cluster instead, remove the
-            recovered member here with `raftcluster members remove NAME`. If the other voters are too few for that, run
-            `raftcluster recover` here.
+            Decide which side's data you keep, and
+            [let the other side rejoin](../cluster/repair.md#if-old-members-return).
             """,
     ),
     AlarmKind(
@@ -272,8 +267,7 @@ _NETWORK: Final = (
             * They have no link, although a third member reaches both. Two observers count only if one of them runs
               the quarantine.
             * They have a link, but one of them cannot open an additional connection, as for held mail, a snapshot or a
-              status. The text names the address and the port that it dials, the addresses from which it does so, and
-              the error. Connections to an arbiter or an observer count only if it runs the quarantine, because it may
+              status. Connections to an arbiter or an observer count only if it runs the quarantine, because it may
               otherwise be [behind NAT](../cluster/install.md#without-a-forwarded-port).
             """,
         remedy="""
@@ -341,8 +335,7 @@ _NETWORK: Final = (
             out a host that has joined or moved.
             """,
         remedy="""
-            Install nftables on that host, and run the node as root or with `CAP_NET_ADMIN`. The text has the error of
-            `nft`.
+            Install nftables on that host, and run the node as root or with `CAP_NET_ADMIN`.
             """,
     ),
     AlarmKind(
@@ -359,8 +352,8 @@ _DISKS_AND_DATA: Final = (
         is_measured=True,
         meaning="The file system of a node's data directory has less than 10 % and less than 1 GiB free.",
         remedy="""
-            Free some space before the disk is full. If the node's data file has grown, you may [get space
-            back](../cluster/repair.md#get-disk-space-back) from it.
+            Free some space before the disk is full. If the node's data file has grown, you may
+            [get space back](../cluster/repair.md#get-disk-space-back) from it.
             """,
     ),
     AlarmKind(
@@ -397,8 +390,7 @@ _DISKS_AND_DATA: Final = (
             " if the alarm persists"
         ),
         meaning="""
-            Some of the node's background work is not getting done. The text names the job or the thread, and the node's
-            log has the errors.
+            Some of the node's background work is not getting done. The node's log has the errors.
 
             * **The attempts keep failing.** [A job](../cluster/monitoring.md#what-ok-means) has failed three times in a
               row, and has not succeeded within 5 s. The node retries it.
@@ -422,8 +414,7 @@ _DISKS_AND_DATA: Final = (
             """,
         remedy="""
             After a failure, fix the cause that the text names, such as a full disk or a folder that the node may not
-            write to. The node tries again every minute. If messages are missing, start the hosts that have them, or
-            discard those messages.
+            write to. The node tries again every minute.
             """,
         ends="with the next complete backup, or when the schedule is turned off",
     ),
@@ -432,8 +423,8 @@ _DISKS_AND_DATA: Final = (
         is_shared=True,
         is_advised=True,
         meaning="""
-            The tables of one member [differ from those of the
-            majority](../cluster/repair.md#one-node-differs-from-the-majority). That member has stopped.
+            The tables of one member [differ](../cluster/repair.md#tables-that-differ) from those of the majority. That
+            member has stopped.
             """,
         remedy="Check its disk, and then run `raftcluster rejoin` on its host.",
     ),
@@ -461,9 +452,8 @@ _DISKS_AND_DATA: Final = (
             copy of its data directory, and lacks changes that it had acknowledged. That member has stopped.
             """,
         remedy="""
-            Run `raftcluster rejoin` on its host. If the other voters are too few, as in a cluster of two, [recover the
-            cluster](../cluster/repair.md#recover-from-a-lost-majority) on one of them instead. The text names the
-            command and its host.
+            Run `raftcluster rejoin` on its host. If the other voters are too few, as in a cluster of two,
+            [recover the cluster](../cluster/repair.md#recover-from-a-lost-majority) on one of them instead.
             """,
     ),
     AlarmKind(
@@ -506,8 +496,7 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             months](../cluster/members.md#the-whole-cluster-was-off-for-months).
             """,
         remedy="""
-            Check the clocks, and start the other members. The cluster renews the certificates once a majority of the
-            voters runs.
+            Check the clocks, and start the other members. The cluster then renews the certificates.
             """,
     ),
     AlarmKind(
@@ -527,11 +516,11 @@ _CERTIFICATES_AND_CLOCKS: Final = (
         is_advised=True,
         meaning="""
             A renewal of the certificates is stuck. A majority of the voters of the previous certificates must *endorse*
-            (sign) the next ones, and too few have done so. The text names the members whose signatures are missing.
+            (sign) the next ones, and too few have done so.
             """,
         remedy="""
-            Start those members. If they are gone for good, [recover the
-            cluster](../cluster/repair.md#recover-from-a-lost-majority).
+            Start the members whose signatures are missing. If they are gone for good,
+            [recover the cluster](../cluster/repair.md#recover-from-a-lost-majority).
             """,
     ),
     AlarmKind(
@@ -539,11 +528,10 @@ _CERTIFICATES_AND_CLOCKS: Final = (
         is_advised=True,
         meaning="""
             The cluster has issued a certificate to this node, but the private key for it is not in the node's data
-            directory. The node cannot use that certificate.
+            directory.
             """,
         remedy="""
-            Let the node [rejoin](../cluster/repair.md#rejoin), which gives it another key. If the cluster refuses that,
-            [rejoin with a token](../cluster/repair.md#if-rejoin-is-refused).
+            Let the node [rejoin](../cluster/repair.md#rejoin), which gives it another key.
             """,
     ),
     AlarmKind(
@@ -567,14 +555,13 @@ _FORMING_AND_SETTINGS: Final = (
     AlarmKind(
         "forming",
         meaning="""
-            The hosts form their cluster from a [roster](../cluster/forming.md#by-roster), a list of peers, and have
-            been stuck for 30 s. Either a majority of the listed hosts has not joined yet, or the cluster waits for its
-            certificates, or a listed host keeps failing to join.
+            The hosts form their cluster from a [roster](../cluster/forming.md#by-roster), and have been stuck for 30 s.
+            Either a majority of the listed hosts has not joined yet, or the cluster waits for its certificates, or a
+            listed host keeps failing to join.
             """,
         remedy="""
-            The text names the hosts, and what each is waiting for. Start all listed hosts, and take those off the
-            roster that are gone for good. On a host that does not join, `raftcluster status` [says why it
-            waits](../cluster/forming.md#when-a-host-waits).
+            Start all listed hosts, and take those off the roster that are gone for good. On a host that does not join,
+            `raftcluster status` [says why it waits](../cluster/forming.md#when-a-host-waits).
             """,
     ),
     AlarmKind(
@@ -592,9 +579,8 @@ _FORMING_AND_SETTINGS: Final = (
     AlarmKind(
         "mark",
         meaning="""
-            A host could not write its [marker file](../cluster/forming.md#the-marker-file), which is outside the data
-            directory and says that the host is a member. If the host ever starts without its data, it could found a
-            second cluster.
+            A host could not write its [marker file](../cluster/forming.md#the-marker-file). If the host ever starts
+            without its data, it could found a second cluster.
             """,
         remedy="Set `RAFTCLUSTER_MARKS` to a folder that the node's user may write to, and restart the node.",
     ),
@@ -612,10 +598,9 @@ _FORMING_AND_SETTINGS: Final = (
     AlarmKind(
         "variables",
         meaning="""
-            An environment variable for `raftcluster serve` does not have the effect that you probably intended. The
-            text says why:
+            An environment variable for `raftcluster serve` does not have the effect that you probably intended:
 
-            * Its name is misspelled. The text has the likely spelling.
+            * Its name is misspelled.
             * `RAFTCLUSTER_EXTENSION` is neither yes nor no.
             * `RAFTCLUSTER_FIREWALL` and `RAFTCLUSTER_NO_FIREWALL` both say no.
             * A comment has become a part of `RAFTCLUSTER_ALARM_COMMAND`.
@@ -645,10 +630,9 @@ _GREYLISTING_AND_POSTFIX: Final = (
         unready=Unready(5, "checks are answered without the cluster"),
         rank=7,
         meaning="""
-            For 5 s, most checks at a member have [failed](../cluster/monitoring.md#failed-checks). Either the cluster
-            did not decide them in time, and [the setting `on_unavailable`](../mail/greylisting.md#during-an-outage)
-            determined their answers. Or they got no answer, for example because the policy server has reached its
-            limit on connections. While no mail arrives, the member's own probes count as checks.
+            For 5 s, most checks at a member have [failed](../cluster/monitoring.md#failed-checks). Mail
+            [passes or waits](../mail/greylisting.md#during-an-outage) without the cluster. While no mail arrives, the
+            member's own probes count as checks.
             """,
         remedy="""
             Look at the other alarms first. Then check that member's status and log, and the disks and the load of all
@@ -687,8 +671,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
     AlarmKind(
         "dnsbl",
         meaning="""
-            A DNS block list refuses this host's queries, does not answer, does not exist, or lists every address. The
-            text names the list and the fault.
+            A DNS block list refuses this host's queries, does not answer, does not exist, or lists every address.
             """,
         remedy="""
             Check the list's name in the greylist setting `dnsbl`, or remove the list from that setting. Some lists
@@ -706,8 +689,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
             `milter_header_checks` has dropped the quarantine's rule.
             """,
         remedy="""
-            The text has the remedy for the first fault. [`raftcluster postfix check`](../mail/postfix.md) on that host
-            names the others.
+            Run [`raftcluster postfix check`](../mail/postfix.md#check) on that host, and follow its remedies.
             """,
     ),
     AlarmKind(
@@ -738,7 +720,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
         "maillog-export",
         meaning="""
             For a minute, a node has been unable to export its [mail log](../mail/mail-log.md), or the destination has
-            accepted nothing. The text names the destination and the error.
+            accepted nothing.
             """,
         remedy="Check that the destination is running, and that this host can reach it.",
     ),
@@ -761,7 +743,6 @@ _SHARED_TABLES: Final = (
             """,
         remedy="""
             Store the missing table, or correct [the way Postfix names it](../mail/shared-tables.md#names-and-types).
-            The text says which table is affected.
             """,
     ),
 )
@@ -816,9 +797,8 @@ _QUARANTINE: Final = (
         meaning="""
             After a `restore` or `recover`, a host has found held mail of which the cluster has no record. The node has
             [moved that mail](../mail/quarantine.md#files-without-an-envelope) to the folder `quarantine-former/` in its
-            data directory.
-            The cluster cannot release it. Postfix may have sent some of it again, so look for a message in
-            the quarantine first.
+            data directory. The cluster cannot release it. Postfix may have sent some of it again, so look for a message
+            in the quarantine first.
             """,
         remedy="""
             To deliver a message, remove the spam header that sends it to the quarantine, and run
@@ -849,7 +829,7 @@ _YOUR_OWN_PROGRAM: Final = (
             A hook of one of your [extensions](../python/extensions.md) raises an exception, takes more than a
             second, or returns a wrong value.
             """,
-        remedy="Fix the hook that the text names. The node's log has the details.",
+        remedy="Fix the hook. The node's log has the details.",
     ),
     AlarmKind(
         "workers-refused",
@@ -859,8 +839,8 @@ _YOUR_OWN_PROGRAM: Final = (
             `on_unavailable`.
             """,
         remedy="""
-            Raise the hard limit on open files of the node's process, with `LimitNOFILE=` in its systemd unit or with
-            `ulimit -n`, and restart it. Or run fewer workers, or fewer threads in each.
+            Raise the node's hard limit on open files, with `LimitNOFILE=` in its systemd unit or with `ulimit -n`, and
+            restart it. Or run fewer workers, or fewer threads in each.
             """,
         ends="a minute after the last refusal",
     ),
@@ -889,7 +869,7 @@ _YOUR_OWN_PROGRAM: Final = (
             The node was opened with `allow_other_engine`, and runs with a version of pysyncobj that raftcluster was not
             tested with.
             """,
-        remedy="Install one of the versions that the text names, and restart the node.",
+        remedy="Install the version that the text names, and restart the node.",
     ),
     AlarmKind(
         "interpreter",
