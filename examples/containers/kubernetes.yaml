@@ -1,5 +1,5 @@
-# Three nodes in Kubernetes. docs/cluster/containers.md says how to start them. README.md says how to change this
-# cluster, and what has been tested.
+# Three nodes in Kubernetes. README.md says how to start and change this cluster, and docs/cluster/containers.md
+# what has been tested.
 # Postfix runs in other pods of this namespace, with the label raftcluster-client: "true".
 
 # The pods' DNS names, by which the nodes find each other.

@@ -27,7 +27,9 @@ JUDGED_ELSEWHERE = {
     ): "mail_hosts/test_sites.py::test_check_detects_a_greylisting_bypass_left_by_old_upgrade_instructions",
     Piece(CONTAINERS, "inet:127.0.0.1:10041"): "containers/test_compose.py::test_upgrade_from_the_last_release",
     Piece(CONTAINERS, "inet:node3"): "containers/test_compose.py::test_upgrade_from_the_last_release",
-    Piece(CONTAINERS, "inet:raftcluster-policy"): "containers/test_kubernetes.py::test_no_mail_passes_unchecked",
+    Piece(
+        "examples/containers/README.md", "inet:raftcluster-policy"
+    ): "containers/test_kubernetes.py::test_no_mail_passes_unchecked",
 }
 """Each of these pieces is mapped to the beginning of its test's name in tests/e2e."""
 

@@ -26,7 +26,8 @@ STALE_NAME = re.compile(r"alarm-raised: lookup")
 @contextmanager
 def postfix(cluster: Kubernetes, log: SystemLog) -> Iterator[str]:
     """Run Postfix with the restriction that the manual prints, and yield its address."""
-    restriction = printed("Start the pods", "check_policy_service").replace("raftcluster-policy", SERVICE_ADDRESS)
+    restriction = printed("Start the pods", "check_policy_service", README)
+    restriction = restriction.replace("raftcluster-policy", SERVICE_ADDRESS)
     # Postfix keeps a policy connection for minutes. This setting has it also open new ones, as a busy site does.
     with closing(Postfix(cluster.hosts, CLIENT, log, restriction, main="max_use = 4\n")) as server:
         server.start()
