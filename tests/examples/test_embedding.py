@@ -157,7 +157,7 @@ def test_status_page_example_shows_a_custom_section() -> None:
     names: dict[str, Any] = {"input": look_at_the_page}
     run("".join(programs("status-page")), names, **{"9777": port, "9778": web})
     assert names["token"]
-    assert ['id="size-members"' in page for page in pages] == [False, True]
+    assert ['id="size-members"' in page for page in pages] == [True]
 
 
 @pytest.mark.nightly

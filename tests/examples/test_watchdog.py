@@ -25,7 +25,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SOURCE = (ROOT / "examples" / "watchdog.py").read_text()
-EXCERPT, SERVICE, RESTORE, MIGRATION, TEST = python_pages.blocks("extensions")
+EXCERPT, SERVICE, MIGRATION, TEST = python_pages.blocks("extensions")
 PUBLIC = {"raftcluster", "raftcluster.extension", "raftcluster.objects"}
 
 
@@ -131,8 +131,8 @@ def test_example_service_can_be_restored_from_a_backup(tmp_path: Path) -> None:
     run(SERVICE.replace("/var/lib/jobs", str(tmp_path / "old")))
     with Node.open(tmp_path / "old", extensions=[Watchdog]) as node:
         node.backup(tmp_path / "backup")
-    restore = RESTORE.replace("127.0.0.1:9777", second).replace("/var/lib/jobs", str(tmp_path / "new"))
-    run(restore.replace("/var/backups/jobs", str(tmp_path / "backup")))
+    raftcluster.restore(tmp_path / "new", tmp_path / "backup", node="mx1", listen=second, extensions=[Watchdog])
+    raftcluster.scrub(tmp_path / "new", extensions=[Watchdog]).check()
     with Node.open(tmp_path / "new", extensions=[Watchdog]) as node:
         assert Jobs(node).runs["backup"].host == "mx1"
 
