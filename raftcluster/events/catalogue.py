@@ -49,7 +49,7 @@ def _names_in(template: str) -> tuple[str, ...]:
     return tuple(name for _, name, _, _ in Formatter().parse(template) if name)
 
 
-@dataclass(frozen=True)
+@dataclass
 class Event:
     """One recorded event."""
 
@@ -70,7 +70,7 @@ class Event:
     @cached_property
     def message(self) -> str:
         """The formatted message. Always a single line, whatever the fields contain."""
-        return self.kind.text.format(**{name: _shown(value) for name, value in self.fields.items()})
+        return self.kind.text.format_map({name: _shown(value) for name, value in self.fields.items()})
 
     def record(self) -> dict[str, Any]:
         """Return the event as the JSON object used in the event file and by `raftcluster events --json`."""
@@ -95,11 +95,13 @@ def utc_time(milliseconds: int) -> str:
 
 
 def _shown(value: Field) -> str:
+    if type(value) is str:  # Most fields are, so this comes first.
+        return printable(value) or "-"
     if value is None:
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
-    text = ", ".join(value) if isinstance(value, list | tuple) else str(value)
+    text = ", ".join(value) if isinstance(value, (list, tuple)) else str(value)
     return printable(text) or "-"
 
 

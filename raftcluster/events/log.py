@@ -42,18 +42,14 @@ class EventLog:
         self._sequence = 0
         self._size = 0
 
-    def append(self, record: Mapping[str, Any]) -> int:
-        """Write `record` durably, with the next number as its "sequence", and return that number."""
-        return self.append_all([record])
-
-    def append_all(self, records: Sequence[Mapping[str, Any]]) -> int:
-        """Write records as `append` does, but with one sync, and return the number of the first."""
+    def append(self, records: Sequence[bytes]) -> int:
+        """Number the results of `encode`, write them durably with one sync, and return the number of the first."""
         with self._lock:
             if self._descriptor is None:
                 self._open()
             assert self._descriptor is not None
             first = self._sequence + 1
-            lines = b"".join(encode({**record, "sequence": number}) for number, record in enumerate(records, first))
+            lines = b"".join(_line(number, record) for number, record in enumerate(records, first))
             if self._size and self._size + len(lines) > self._limit_bytes:
                 self._rotate()
             self._write(lines)
@@ -108,8 +104,14 @@ class EventLog:
 
 
 def encode(record: Mapping[str, Any]) -> bytes:
-    """Encode a record as a line of the event file. Raises `ValueError` for values that JSON cannot represent."""
-    data = _ENCODER.encode(record).encode("utf-8", "replace")
+    """Encode a record as JSON, without its "sequence". Raises `ValueError` for values that JSON cannot represent."""
+    unnumbered = dict(record)
+    unnumbered.pop("sequence", None)
+    return _ENCODER.encode(unnumbered).encode("utf-8", "replace")
+
+
+def _line(sequence: int, record: bytes) -> bytes:
+    data = b'{"sequence":%d,%s' % (sequence, record.removeprefix(b"{"))
     return b"%08x %s\n" % (zlib.crc32(data), data)
 
 

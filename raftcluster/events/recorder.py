@@ -8,7 +8,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any, Final
 
 from raftcluster.events.catalogue import CATALOGUE, SEVERITIES, Event, EventKind, Field
@@ -42,11 +41,11 @@ class Recorder:
         """Create the recorder. `node` is the content of node.json, and `kinds` are the extensions' event kinds."""
         self.file = file
         self.system_log = system_log or SystemLog()
-        self._origin = {name: str(node[name]) for name in ("cluster_id", "cluster", "node_id")} | {"node": node["name"]}
+        self._origin = (str(node["cluster_id"]), str(node["cluster"]), str(node["node_id"]), node["name"])
         self._clock = clock
         self._job = Job(Supervision.current().jobs, f"events are not written to {file.path}")
-        # Events not yet written to the file, oldest first.
-        self._unwritten: deque[Event] = deque(maxlen=UNWRITTEN_EVENTS)
+        # The encoded events that are not yet written to the file, oldest first.
+        self._unwritten: deque[bytes] = deque(maxlen=UNWRITTEN_EVENTS)
         self._lock = threading.RLock()  # Reentrant, because a signal handler may make a nested call.
         self._kinds = {kind.name: kind for kind in kinds} | CATALOGUE
 
@@ -58,9 +57,10 @@ class Recorder:
             KeyError: There is no such kind.
             ValueError: The fields do not match those of the kind.
         """
-        events = self._store([self._event(name, fields)])
-        self._emit(events)
-        return events[0]
+        event = self._event(name, fields)
+        self._store([event], [encode(event.record())])
+        self._emit([event])
+        return event
 
     def note(self, name: str, **fields: Field) -> None:
         """Record an event on a best-effort basis.
@@ -75,14 +75,15 @@ class Recorder:
         events = [self._event(name, fields) for name, fields in named]
         if not events:
             return
+        records = [encode(event.record()) for event in events]  # One that fails here must not block later events.
         try:
-            events = self._store(events)
+            self._store(events, records)
         except Exception as error:
             names = ", ".join(dict.fromkeys(event.kind.name for event in events))
             is_defect = not isinstance(error, OSError)
             log.error("event %s is not in %s: %s", names, self.file.path, error, exc_info=is_defect)
             with self._lock:
-                self._unwritten += events
+                self._unwritten += records
         self._emit(events)
 
     def retry(self) -> None:
@@ -94,11 +95,12 @@ class Recorder:
         with self._lock, suppress(Exception):
             self._write_unwritten()
 
-    def _store(self, events: Sequence[Event]) -> list[Event]:
-        """Write events after any buffered ones, and return them with their sequence numbers."""
+    def _store(self, events: Sequence[Event], records: Sequence[bytes]) -> None:
+        """Write the events' `records` after any buffered ones, and give the events their sequence numbers."""
         with self._lock:
             self._write_unwritten()
-            return [replace(event, sequence=number) for number, event in enumerate(events, self._append(events))]
+            for number, event in enumerate(events, self._append(records)):
+                event.sequence = number
 
     def _emit(self, events: Sequence[Event]) -> None:
         has_system_log = self.system_log.system()
@@ -117,10 +119,10 @@ class Recorder:
             self._append([self._unwritten[0]])
             self._unwritten.popleft()
 
-    def _append(self, events: Sequence[Event]) -> int:
+    def _append(self, records: Sequence[bytes]) -> int:
         try:
             with self._job.step():
-                sequence = self.file.append_all([event.record() for event in events])
+                sequence = self.file.append(records)
         except Exception as error:
             self._job.note_failure(error)
             raise
@@ -129,11 +131,9 @@ class Recorder:
 
     def _event(self, name: str, fields: Mapping[str, Field]) -> Event:
         kind = self._kinds[name]
-        if set(fields) != set(kind.fields):
+        if fields.keys() != set(kind.fields):
             raise ValueError(f"{name} has the fields {sorted(kind.fields)}, not {sorted(fields)}")
-        event = Event(kind, self._clock(), 0, **self._origin, fields=fields)
-        encode(event.record())  # Fail early, so that an unencodable event cannot block later ones.
-        return event
+        return Event(kind, self._clock(), 0, *self._origin, fields)
 
     def close(self) -> None:
         """Close the event file. Idempotent."""

@@ -116,7 +116,7 @@ def test_torn_write_loses_only_the_incomplete_event(tmp_path: Path) -> None:
     whole = tmp_path / "whole"
     writer = EventLog(whole)
     for number in range(3):
-        writer.append({"event": "x", "n": number, "sequence": 0})
+        writer.append([log.encode({"event": "x", "n": number})])
     data = whole.read_bytes()
     start = len(b"".join(data.splitlines(keepends=True)[:2]))
     for cut in range(start, len(data)):
@@ -125,7 +125,7 @@ def test_torn_write_loses_only_the_incomplete_event(tmp_path: Path) -> None:
         again = EventLog(path)
         kept = [0, 1] if cut < len(data) - 1 else [0, 1, 2]  # only its line feed is missing: the line is whole
         assert [each["n"] for each in log.read(path)] == kept
-        again.append({"event": "x", "n": 9, "sequence": 0})
+        again.append([log.encode({"event": "x", "n": 9})])
         again.close()
         found = list(log.read(path))
         assert [each["n"] for each in found] == [*kept, 9], cut
@@ -137,7 +137,7 @@ def test_corrupted_line_is_skipped(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
     writer = EventLog(path)
     for number in range(5):
-        writer.append({"n": number, "sequence": 0})
+        writer.append([log.encode({"n": number})])
     writer.close()
     data = bytearray(path.read_bytes())
     lines = data.splitlines(keepends=True)
@@ -152,7 +152,7 @@ def test_sequence_numbers_continue_across_log_rotation(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
     writer = EventLog(path, limit_bytes=1000)
     for number in range(200):
-        assert writer.append({"text": "x" * 60, "sequence": 0}) == number + 1
+        assert writer.append([log.encode({"text": "x" * 60})]) == number + 1
         if number % 50 == 0:
             writer.close()
     sizes = [file.stat().st_size for file in log.files(path)]
@@ -161,6 +161,23 @@ def test_sequence_numbers_continue_across_log_rotation(tmp_path: Path) -> None:
     numbers = [each["sequence"] for each in log.read(path)]
     assert numbers == list(range(numbers[0], 201)), "the newest, without a gap"
     assert log.last_sequence(path) == 200
+
+
+def test_line_holds_the_compact_json_of_the_numbered_event(tmp_path: Path) -> None:
+    recorder = Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE)
+    events = [recorder.write("node-failed", reason=reason) for reason in ("", '{"sequence":0,', "é\n\udcff")]
+    texts = [json.dumps(each.record(), ensure_ascii=False, separators=(",", ":")) for each in events]
+    assert [each.sequence for each in events] == [1, 2, 3]
+    assert [line[9:] for line in (tmp_path / "e").read_bytes().splitlines()] == [
+        text.encode("utf-8", "replace") for text in texts
+    ]
+
+
+def test_event_that_cannot_be_encoded_does_not_block_later_ones(tmp_path: Path) -> None:
+    recorder = Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE)
+    with pytest.raises(ValueError, match="JSON"):
+        recorder.note("node-failed", reason=float("nan"))
+    assert recorder.write("node-stopped").sequence == 1
 
 
 def test_events_of_one_page_share_a_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -293,7 +310,7 @@ def test_large_event_is_not_sent_to_the_journal_if_memfd_create_fails(
 
 def test_event_log_line_contains_a_checksum_and_a_json_object(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
-    EventLog(path).append({"text": "é\u2028", "sequence": 0})
+    EventLog(path).append([log.encode({"text": "é\u2028"})])
     checksum, _, body = path.read_bytes().rstrip(b"\n").partition(b" ")
     assert len(checksum) == 8
     assert json.loads(body) == {"text": "é\u2028", "sequence": 1}
