@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from types import SimpleNamespace
 
 from raftcluster.errors import Unavailable
@@ -29,6 +31,25 @@ def test_queued_reads_do_not_time_out_while_the_queue_makes_progress(monkeypatch
         return await asyncio.gather(*map(read, range(10 * CALLS_AT_ONCE)))
 
     assert max(asyncio.run(work())) == CALLS_AT_ONCE
+
+
+def test_finished_waits_are_freed_without_the_garbage_collector() -> None:
+    slots = CallSlots()
+
+    async def work() -> weakref.ref[object]:
+        async def read() -> None:
+            async with slots.take(is_local=True, deadline=60):
+                await asyncio.sleep(0)
+
+        queue = slots.of_kind(True)
+        await asyncio.gather(*(read() for _ in range(2 * CALLS_AT_ONCE)))
+        return weakref.ref(queue)
+
+    gc.disable()
+    try:
+        assert asyncio.run(work())() is None
+    finally:
+        gc.enable()
 
 
 def test_reads_waiting_for_a_quorum_do_not_block_local_reads() -> None:

@@ -15,6 +15,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Hashable
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -22,6 +23,20 @@ from raftcluster.errors import OutcomeUnknown, TryAgain, Unavailable
 
 CALLS_AT_ONCE: Final = 24
 """Maximum number of concurrent calls of each kind per event loop."""
+
+
+@dataclass(slots=True)
+class _Waiter:
+    """A call that waits for a slot.
+
+    Canceling the timer breaks the only reference cycle. A closure that reschedules itself would leave one behind for
+    each call, and collecting those would cost a third of a small write.
+    """
+
+    turn: asyncio.Future[bool]
+    began: float
+    deadline: float
+    timer: asyncio.TimerHandle = field(init=False)
 
 
 class SlotQueue:
@@ -42,24 +57,12 @@ class SlotQueue:
             self._free -= 1
             return deadline
         loop = asyncio.get_running_loop()
-        began = time.monotonic()
         turn: asyncio.Future[bool] = loop.create_future()
+        waiter = _Waiter(turn, time.monotonic(), deadline)
         self._waiting.append(turn)
-        timer: asyncio.TimerHandle
-
-        def seconds_left() -> float:
-            return max(began, self._answered) + deadline - time.monotonic()
-
-        def check_timeout() -> None:
-            nonlocal timer
-            if seconds_left() > 0:
-                timer = loop.call_later(seconds_left(), check_timeout)
-            elif not turn.done():
-                turn.set_result(False)
-
-        timer = loop.call_later(deadline, check_timeout)
+        waiter.timer = loop.call_later(deadline, self._check_timeout, waiter)
         try:
-            if await turn and (left := seconds_left()) > 0:
+            if await turn and (left := self._seconds_left(waiter)) > 0:
                 return left
             raise copy.copy(self._last_error) or Unavailable(
                 "the calls before this one were not answered in time", subject="cluster", remedy="try again"
@@ -69,7 +72,16 @@ class SlotQueue:
                 self._hand_off_slot()
             raise
         finally:
-            timer.cancel()
+            waiter.timer.cancel()
+
+    def _seconds_left(self, waiter: _Waiter) -> float:
+        return max(waiter.began, self._answered) + waiter.deadline - time.monotonic()
+
+    def _check_timeout(self, waiter: _Waiter) -> None:
+        if (left := self._seconds_left(waiter)) > 0:
+            waiter.timer = waiter.turn.get_loop().call_later(left, self._check_timeout, waiter)
+        elif not waiter.turn.done():
+            waiter.turn.set_result(False)
 
     def release(self, error: BaseException | None) -> None:
         """Release the slot of a finished call. `error` is the call's error, or None if it succeeded."""
