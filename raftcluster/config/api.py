@@ -53,7 +53,6 @@ from raftcluster.config.typed_settings import (
     TypedSettings,
     check_required,
     check_schemas,
-    read_schemas_of,
 )
 from raftcluster.config.uploads import Upload
 from raftcluster.config.usable_values import Version
@@ -188,7 +187,7 @@ class Config(ConfigInterface):
     async def _check_types(self, changes: Sequence[Sequence[Value]], end: float) -> None:
         """Raise `InvalidValue` unless the cluster's schemas and this process's types accept the changes."""
         keys = [str(change[1]) for change in changes]
-        schemas = await steps.call(read_schemas_of, self._host, keys)
+        schemas = await self._backend.schema_prefixes.schemas_of(keys)
         if any(schemas) or any(map(self._typed.applies_to, keys)):
             steps.need_thread()  # Patterns and validators may take long, and some checks wait for the cluster.
             check_schemas(schemas, changes, self._typed.has_type)

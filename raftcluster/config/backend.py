@@ -24,9 +24,8 @@ from raftcluster.config.rules import (
     shared_key,
     split_position,
 )
-from raftcluster.config.typed_settings import (
-    read_values,
-)
+from raftcluster.config.schema_prefixes import SchemaPrefixes
+from raftcluster.config.typed_settings import read_values
 from raftcluster.config.uploads import Peers
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected
@@ -63,6 +62,7 @@ class ConfigBackend:
         self.history_of = partial(history.History, host)
         self.register_schema = partial(register_schema, host)
         self.read_values = partial(read_values, host)
+        self.schema_prefixes = SchemaPrefixes(host)
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
         self.reconciler = ConfigReconciler(
             host.name,
@@ -179,6 +179,7 @@ class ConfigBackend:
         return StreamCursor(self.host, NAME, begin, confirm, read)
 
     def _on_apply(self, index: int) -> None:
+        self.schema_prefixes.refresh()
         self._followers.signal()
         self.reconciler.wake()
 
