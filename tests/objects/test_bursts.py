@@ -252,8 +252,8 @@ def gathering(node: Node) -> Iterator[None]:
         is_released.set()
 
 
-def waiting_calls(node: Node) -> int:
-    return node._runtime._requests.fields.count("visits")
+def waiting_calls(node: Node, machine: str = "visits") -> int:
+    return node._runtime._requests.fields.count(machine)
 
 
 def calls_in_columns(node: Node) -> int:
@@ -296,6 +296,23 @@ def test_bursts_of_a_node_and_a_worker_travel_as_columns_in_their_order() -> Non
         assert add_in_a_burst(cluster[1], worker) == IN_ORDER
         assert calls_in_columns(cluster[1]) == 2 * BURST
         assert [Visits(each).get() for each in (cluster[0], cluster[1])] == [BURST] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("one_deadline")
+def test_tasks_of_a_worker_call_an_own_class_in_columns_and_each_gets_its_outcome() -> None:
+    amounts = [2 if position == 4 else 1 for position in range(BURST)]
+
+    async def run(node: Node, accounts: Accounts) -> list[Any]:
+        await accounts.book.acall("anna")
+        with gathering(node):
+            calls = asyncio.gather(*(accounts.book.acall("anna", each) for each in amounts), return_exceptions=True)
+            await asyncio.to_thread(eventually, lambda: waiting_calls(node, "accounts") == BURST)
+        return [type(each) if isinstance(each, Exception) else each for each in await calls]
+
+    with Cluster(1, Accounts, mail=False, replay=False) as cluster, Worker(cluster.worker(0).path) as worker:
+        assert asyncio.run(run(cluster[0], Accounts(worker))) == IN_ORDER
+        assert calls_in_columns(cluster[0]) == BURST
 
 
 @pytest.mark.slow
