@@ -15,7 +15,7 @@ from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import CANCEL, ITEM, MORE
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
-from raftcluster.internal.waiting.wait_queues import Outlook, WaitQueues
+from raftcluster.internal.waiting.wait_queues import Attempt, Outlook, WaitQueues
 
 CHANGES: Final = "changes.watch"
 """The name of the change notification stream. While it is not open, waiters poll."""
@@ -39,13 +39,13 @@ class RemoteWaitQueues(WaitQueues):
         self._next_request = 0.0
 
     async def await_[T](
-        self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
+        self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Attempt[Awaitable[T]]
     ) -> T:
         """Wait like `WaitQueues.await_`, but fetch the node's info first, so that an attempt never blocks on it."""
 
-        async def connected_attempt(is_repeated: bool) -> T:
+        async def connected_attempt(is_repeated: bool, is_prompted: bool) -> T:
             await self._client.connection().await_about(self._client.patience())
-            return await attempt(is_repeated)
+            return await attempt(is_repeated, is_prompted)
 
         return await super().await_(name, seconds, look, connected_attempt)
 

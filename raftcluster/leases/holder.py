@@ -361,7 +361,7 @@ class Lease:
         lease = read_lease(tables, self.name)
         return Outlook(free=1) if lease is None or lease.ends <= now else Outlook(0, (lease.ends - now) / 1000)
 
-    def _attempt(self, is_retry: bool) -> bool:
+    def _attempt(self, is_retry: bool, is_prompted: bool) -> bool:
         """Request the lease once, and return whether it is now held. A grant that cannot be used is released again."""
         try:
             token = self._send_acquire(self._request(is_retry))
@@ -393,7 +393,7 @@ class Lease:
             raise
         return int(token)
 
-    async def _aattempt(self, is_retry: bool) -> bool:
+    async def _aattempt(self, is_retry: bool, is_prompted: bool) -> bool:
         """The asyncio version of `_attempt`. A lease that is granted after a cancellation is released."""
 
         def give_back(grant: Value) -> Submit:

@@ -15,8 +15,7 @@ import pytest
 from raftcluster import Node, Rejected, StorageFailed, Unavailable, Worker, WorkerServer
 from raftcluster.calls.remote_wait_queues import CHANGES
 from raftcluster.events.system_log import SystemLog
-from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE
-from raftcluster.internal.waiting.wait_queues import POLL_SECONDS, Outlook, WaitQueues
+from raftcluster.internal.waiting.wait_queues import INVITED, POLL_SECONDS, Outlook, WaitQueues
 from raftcluster.objects import Delivery, Dict, Queue, read
 from raftcluster.objects.definition import Definition
 from raftcluster.objects.rows import ObjectRows
@@ -179,7 +178,7 @@ def test_waiting_tasks_run_with_bounded_concurrency() -> None:
     async def look() -> Outlook:
         return Outlook(free=1000)
 
-    async def attempt(is_repeated: bool) -> bool:
+    async def attempt(is_repeated: bool, is_prompted: bool) -> bool:
         under_way.add(asyncio.current_task())
         concurrency.append(len(under_way))
         await asyncio.sleep(0)
@@ -191,7 +190,23 @@ def test_waiting_tasks_run_with_bounded_concurrency() -> None:
 
     run_without_threads(work)
     assert len(concurrency) == 200
-    assert 1 < max(concurrency) <= CALLS_AT_ONCE // 2
+    assert 1 < max(concurrency) <= INVITED
+
+
+@pytest.mark.slow
+def test_tasks_that_wait_for_ready_items_share_their_reads(host: Node | Worker, polls: list[object]) -> None:
+    jobs = Jobs(host)
+    count = 4 * INVITED
+
+    async def work() -> None:
+        await asyncio.gather(*map(jobs.put.acall, range(count)))
+        polls.clear()
+        deliveries = await asyncio.gather(*(jobs.aget(LONG) for _ in range(count)))
+        assert polls.count("read") < count / 2
+        assert sorted(each.item for each in deliveries if each is not None) == list(range(count))
+        await jobs.aclear()
+
+    run_without_threads(work)
 
 
 @pytest.mark.slow

@@ -215,7 +215,7 @@ def test_outcome_is_unknown_if_a_response_is_lost_and_the_retry_is_rejected(host
 
 
 def test_outcome_stays_unknown_if_the_retry_is_rejected():
-    def attempt(is_repeated):
+    def attempt(is_repeated, is_prompted):
         raise Removed("the node was removed") if is_repeated else OutcomeUnknown("no result came in time")
 
     with pytest.raises(OutcomeUnknown, match="the node was removed"):

@@ -34,12 +34,14 @@ RETRY_SECONDS: Final = 0.1
 """Delay before a waiter retries when the cluster or the node did not answer."""
 SHORTEST_PAUSE_SECONDS: Final = 0.01
 """Delay after an unsuccessful attempt. An attempt may come too early if this node's time is ahead of the leader's."""
-INVITED: Final = 8
+INVITED: Final = 24
 """Maximum number of waiters that the head of a queue invites to make an attempt at the same time.
 
-An unrelated read has to wait while the nodes apply the waiters' commands, and also needs one of the loop's
-`CALLS_AT_ONCE` slots.
+Their commands share the cost of a log entry, but an unrelated read has to wait while the nodes apply them.
 """
+
+type Attempt[T] = Callable[[bool, bool], T]
+"""A function that makes one attempt. `WaitQueues.wait` describes its arguments."""
 
 
 class NotRepeatable(OutcomeUnknown):
@@ -61,9 +63,11 @@ class _Waiter[T]:
 
     wake: Wake
     look: Callable[[], Awaitable[Outlook]]
-    attempt: Callable[[bool], Awaitable[T]]
+    attempt: Attempt[Awaitable[T]]
     is_invited: bool = False
     """Whether the waiter's next step is an attempt."""
+    is_prompted: bool = False
+    """Whether the head of the queue has just seen that this attempt can succeed."""
 
 
 _Queue = OrderedDict[_Waiter[Any], None]
@@ -94,15 +98,16 @@ class WaitQueues:
         """Reset in a forked child, which has none of its parent's threads."""
         self._begin()
 
-    def wait[T](self, name: str, seconds: float, look: Callable[[], Outlook], attempt: Callable[[bool], T]) -> T:
+    def wait[T](self, name: str, seconds: float, look: Callable[[], Outlook], attempt: Attempt[T]) -> T:
         """Wait in a queue until an attempt succeeds, even across elections and restarts of a worker's node.
 
         Args:
             name: The name of the queue.
             seconds: The timeout, after which one last attempt is made. May be infinite.
             look: Checks whether an attempt is worth making.
-            attempt: Makes an attempt, and returns a truthy value on success. Its argument is True if the outcome of the
-                previous attempt is unknown. It must then resend the same command, which gets the same request id.
+            attempt: Makes an attempt, and returns a truthy value on success. Its first argument is True if the outcome
+                of the previous attempt is unknown. It must then resend the same command, which gets the same request
+                id. The second is True if a `look` has prompted the attempt, which then need not read the tables again.
 
         Returns:
             The result of the last attempt.
@@ -122,7 +127,7 @@ class WaitQueues:
             raise
 
     async def await_[T](
-        self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
+        self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Attempt[Awaitable[T]]
     ) -> T:
         """The asyncio version of `wait`. A canceled attempt must release whatever it acquired."""
         forks.notice()
@@ -193,7 +198,7 @@ class WaitQueues:
             while True:
                 try:
                     with ids.attempt():
-                        return await waiter.attempt(unknown is not None)
+                        return await waiter.attempt(unknown is not None, waiter.is_prompted)
                 except NotRepeatable, TryAgain:
                     raise
                 except OutcomeUnknown as error:
@@ -213,7 +218,7 @@ class WaitQueues:
                     raise unknown
                 await waiter.wake.sleep(RETRY_SECONDS)
         finally:
-            waiter.is_invited = False
+            waiter.is_invited = waiter.is_prompted = False
 
     async def _pause[T](self, queue: _Queue, waiter: _Waiter[T]) -> float:
         """Return how many seconds the waiter can sleep.
@@ -228,7 +233,7 @@ class WaitQueues:
         if outlook.free:
             with self._lock:
                 for each in islice(queue, min(outlook.free, INVITED)):
-                    each.is_invited = True
+                    each.is_invited = each.is_prompted = True
                     each.wake.signal()
             return 0.0
         pause = max(outlook.seconds / (1 + limits.CLOCK_SLEW), SHORTEST_PAUSE_SECONDS)  # Cluster time may run fast.
