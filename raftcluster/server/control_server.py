@@ -20,7 +20,7 @@ from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.node.backend import NodeBackend
 from raftcluster.node.node_calls import StatusWatch
-from raftcluster.server.call_server import CallServer, NodeState, OfferedCall, offered_calls, user_name
+from raftcluster.server.call_server import CallServer, OfferedCall, ServedNode, offered_calls, user_name
 from raftcluster.server.client_connection import ClientConnection
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class ControlServer(CallServer):
             calls |= {call.name: OfferedCall(call, steps) for call in steps.calls}
             for name in _ADMITTING if steps.may_need_restart() else ():
                 calls[name] = calls[name]._replace(call=replace(calls[name].call, outlasts_node=True))
-        super().__init__(node, NodeState.of(node), path, calls, "control")
+        super().__init__(node, ServedNode.of(node), path, calls, "control")
         self._steps = steps
 
     def _unknown(self, message: CallRequest) -> RaftclusterError:
@@ -174,7 +174,7 @@ class WaitingServer(CallServer):
     def __init__(self, path: Path, waiting: Callable[[], Waiting], group: str | int | None = None) -> None:
         """Set up the server. `group` (a name or an id) may connect in addition to the owner and root."""
         no_node = cast("CoreNode", None)  # This server refuses each client before a call could need the node.
-        state = NodeState(Supervision(), change_count=None, applied_index=lambda: 0, is_closed=lambda: False)
+        state = ServedNode(Supervision(), change_count=None, applied_index=lambda: 0, is_closed=lambda: False)
         super().__init__(no_node, state, path, {}, "control", int(group) if group and str(group).isdecimal() else group)
         self._waiting = waiting
 
