@@ -164,6 +164,16 @@ class TickHost(Host, Protocol):
         """
 
 
+class BuiltInHost(TickHost, Protocol):
+    """The `TickHost` of the library's own extensions. Not public."""
+
+    def is_up_to_date(self) -> bool:
+        """Return True if this node has a leader, and has applied every entry that it knows to be committed.
+
+        Call it on the tick thread.
+        """
+
+
 class Stream(Protocol):
     """Sends and receives values over one TLS connection to another member.
 
@@ -241,6 +251,7 @@ class NodeContext:
 class BuiltInContext(NodeContext):
     """The context of the library's own extensions, which also get some of the node's working objects. Not public."""
 
+    host: BuiltInHost
     config: ConfigBackend
     resolver: MemberResolver
     """The node's one memory of the members' IP addresses."""

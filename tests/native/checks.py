@@ -214,6 +214,7 @@ def run_scenario(seed, entries, store):
         for name, servers in (("one", None), ("two", Nameservers.of("127.0.0.1") if seed % 2 else None))
     ]
     if dns := backend_of(greylists[1]).dns:
+        dns.lookups.look_ahead = lambda question: print("look ahead", ascii(question))
         dns.lookups.ask = lambda question, deadline, on_results, *_: on_results(DnsResults(chance.choice(SPF_RESULTS)))
     for entry in range(entries):
         if entry == entries // 10:

@@ -60,6 +60,9 @@ class HealthyTickHost:
     def has_data(self) -> bool:
         return True
 
+    def is_up_to_date(self) -> bool:
+        return True
+
     def has_cluster_time(self) -> bool:
         return True
 

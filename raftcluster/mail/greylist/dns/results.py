@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 ClientAddress = IPv4Address | IPv6Address
 
@@ -64,3 +64,20 @@ class DnsResults:
     spf: SpfResult = SpfResult()  # noqa: RUF009 (immutable)
     listed_by: str = ""
     """The zone of a blocklist that lists the client, with any access key masked. Empty if there is none."""
+
+
+class Lookup:
+    """The lookups for one question, in flight or finished. Only the lookup thread changes it."""
+
+    __slots__ = ("is_done", "on_done", "question", "results")
+
+    def __init__(self, question: DnsQuestion) -> None:
+        self.question = question
+        self.results = DnsResults(_UNANSWERED if question.sender else SpfResult())
+        self.is_done = False
+        """Whether `results` is final, so that any thread may use it."""
+        self.on_done: Callable[[bool], None] | None = None
+        """Set while a check waits. It is called with False if the lookups were canceled."""
+
+
+_UNANSWERED: Final = SpfResult("temperror")

@@ -32,6 +32,7 @@ The stages have these helpers:
 * `loop_checks` merges the `acheck` calls of an event loop into one list, before stage 1.
 * `collector` merges other single checks into one batch between stages 2 and 3.
 * `waiting_room` holds batches before stage 3 under overload, and `sliced_list` feeds it a long list in slices.
+* `look_ahead` begins the DNS lookups of stage 4 during stage 3, for the mails that are about to be deferred.
 * `verdicts` turns the outcomes of stage 3 into verdicts, and `degraded_counts` counts the degraded ones.
 * `overdue` enforces the deadline if the node hangs, and `answer_sheet` gathers the answers for `check_many`.
 * `awaited` logs the verdicts of a canceled `acheck_many`.

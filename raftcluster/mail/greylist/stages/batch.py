@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.mail.greylist.dns.results import Lookup
 from raftcluster.mail.greylist.findings import Findings
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
@@ -48,6 +49,10 @@ class MailBatch:
     end: float = 0.0
     """The `time.monotonic()` value at which the deadline expires."""
 
+    # Filled in during stage 3, before the cluster decides.
+    lookups: Sequence[Lookup | None] = ()
+    """For each mail, the DNS lookup that `look_ahead` has begun for it. Empty if it has begun none."""
+
     def part(self, ats: Sequence[int]) -> MailBatch:
         """Return a batch of the mails at these ascending indexes. This batch must already be packed."""
         if len(ats) == len(self.mails):
@@ -62,6 +67,7 @@ class MailBatch:
             self.inherited_keys and pick(self.inherited_keys, ats),
             self.on_answers,
             self.end,
+            self.lookups and pick(self.lookups, ats),
         )
 
     def without(self, ats: Sequence[int]) -> MailBatch:

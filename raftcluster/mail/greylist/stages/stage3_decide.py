@@ -29,8 +29,9 @@ from typing import Final, cast
 
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.extension import TickHost
 from raftcluster.internal import limits
-from raftcluster.internal.host import Errors, Host, Outage, submit_many
+from raftcluster.internal.host import Errors, Outage, submit_many
 from raftcluster.mail.greylist.inherited.records import INHERITED, InheritedRecords
 from raftcluster.mail.greylist.local.decisions import GROUP, CheckList, LocalDecisions, LocalOutcome
 from raftcluster.mail.greylist.machine.check import KEY_AT, CheckOutcome, Mail
@@ -40,6 +41,7 @@ from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.stages.allowed_clients import AllowedClients
 from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided, Outcome, Outdated, pick
+from raftcluster.mail.greylist.stages.look_ahead import LookAhead
 from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS, seconds_until
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.verdicts import Verdicts
@@ -60,13 +62,13 @@ class Decider:
 
     def __init__(
         self,
-        host: Host,
+        host: TickHost,
         settings: KnownSettings,
         packer: Packer,
         inherited: InheritedRecords,
         local: LocalDecisions | None,
         allowed_clients: AllowedClients,
-        outage: Callable[[], Outage | None],
+        look_ahead: LookAhead | None,
     ) -> None:
         self._host = host
         self._settings = settings
@@ -74,7 +76,8 @@ class Decider:
         self._inherited = inherited
         self._local = local
         self._allowed_clients = allowed_clients
-        self._outage = outage
+        self._look_ahead = look_ahead
+        self._outage = host.outage
         # The last outage during which a check timed out waiting for the cluster.
         self._outage_waited_out: Outage | None = None
         self.verdicts = Verdicts(host.name)
@@ -134,6 +137,8 @@ class Decider:
 
     def _propose(self, batch: MailBatch, on_decided: OnDecided) -> None:
         """Submit the commands to the cluster, in one operation."""
+        if self._look_ahead is not None:
+            self._look_ahead.schedule(batch)
         on_results = partial(self._on_results, batch, on_decided)
         ids = batch.request_ids if any(batch.request_ids) else None
         try:
