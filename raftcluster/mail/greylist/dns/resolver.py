@@ -217,13 +217,16 @@ async def _exchange_by_udp(udp: socket.socket, question: bytes, seconds: float) 
     """Send the query once, and return the reply, or empty bytes on timeout. Unrelated datagrams are ignored."""
     end = time.monotonic() + seconds
     udp.send(question)
-    while seconds > 0 and await _is_readable(udp.fileno(), seconds):
-        with suppress(BlockingIOError):  # The kernel dropped a corrupt datagram.
+    # A server on this host often answers while the other lookups send their queries. That saves registering the socket.
+    await asyncio.sleep(0)
+    while True:
+        with suppress(BlockingIOError):
             message = udp.recv(65_535)
             if is_reply(question, message):
                 return message
+        if seconds <= 0 or not await _is_readable(udp.fileno(), seconds):
+            return b""
         seconds = end - time.monotonic()
-    return b""
 
 
 async def _is_readable(descriptor: int, seconds: float) -> bool:
