@@ -5,8 +5,10 @@ fifty. With many concurrent callers, that cost limits throughput. A leader whose
 therefore appends one entry at a time, and waits briefly after applying each. During that wait, the callers that just
 received their answers send their next operations, which then share the next entry with those already queued.
 
-The wait is short compared with the time that an entry takes anyway. It never delays a full entry, and a lone caller
-does not make a leader busy.
+The wait ends as soon as most of those callers are back. They may never be, so it also has a limit, which is short
+compared with the time that an entry takes anyway. Only if applying the entry took long is the limit higher: processor
+time is then scarce, the callers need longer as well, and a larger entry saves the most. The wait never delays a full
+entry, and a lone caller does not make a leader busy.
 
 On a high-latency link an entry spends most of its time in transit, and new operations must not wait for that. The
 leader then keeps a *pipeline* of entries in flight, and spreads them evenly over the round trip.
@@ -27,7 +29,21 @@ BUSY_OPERATIONS: Final = 3
 GATHER_SHARE: Final = 0.5
 """How long a busy leader waits between entries, as a fraction of the time from appending an entry to applying it."""
 GATHER_SECONDS: Final = 0.002
-"""Maximum time that a busy leader waits between entries to gather more operations."""
+"""Upper limit of that wait."""
+LOADED_GATHER_FACTOR: Final = 8
+"""How long a busy leader waits if that is longer, as a multiple of the time that it spent applying the last entry.
+
+A request takes several times as much processor time on its way to the leader as it does in `apply`.
+"""
+LOADED_GATHER_SHARE: Final = 2.0
+"""Upper limit of that longer wait, as a multiple of the time from appending an entry to applying it.
+
+The wait never exceeds `SLOW_ENTRY_SECONDS` either.
+"""
+RETURNED_SHARE: Final = 0.8
+"""Size of the operations that end the wait by arriving during it, as a fraction of the size of the last entry."""
+GATHER_BYTES: Final = 64 * limits.KIB
+"""Size of the queue that ends the wait in any case. The fixed cost of so large an entry hardly matters."""
 SLOW_ENTRY_SECONDS: Final = 0.02
 """Entry latency above which a leader stops waiting between entries.
 
@@ -68,11 +84,17 @@ class EntryPace:
         # Index of the last entry that held operations.
         self._last_index = 0
         self._appended_at = 0.0
+        # Size of the queue at which the wait is over. Infinite unless the leader is waiting for its callers.
+        self._enough_bytes = math.inf
         self.due_at = -math.inf
-        """Earliest time at which the next entry may be appended, unless it is full.
+        """Time at which the next entry is due, however few operations are queued.
 
         Infinite while a busy leader waits for its previous entry to be applied.
         """
+
+    def is_due(self, now: float, queued_bytes: int) -> bool:
+        """Return True if the next entry may be appended, given the total size of the queued operations."""
+        return now >= self.due_at or queued_bytes >= self._enough_bytes
 
     def on_appended(self, index: int, operations: int, now: float, round_trip: float) -> None:
         """Record that the leader appended an entry at `index`. `operations` is the number of operations in it.
@@ -82,17 +104,27 @@ class EntryPace:
         self._mean_operations += (operations - self._mean_operations) * _WEIGHT
         self._last_index = index
         self._appended_at = now
+        self._enough_bytes = math.inf
         if depth := pipeline_depth(round_trip):
             self.due_at = now + PIPELINE_SPREAD * round_trip / depth
             return
         is_busy = self._mean_operations >= BUSY_OPERATIONS and self._mean_seconds <= SLOW_ENTRY_SECONDS
         self.due_at = math.inf if is_busy else -math.inf
 
-    def on_applied(self, index: int) -> None:
-        """Record that the entry at `index` was applied."""
+    def on_applied(self, index: int, size: int, began: float, queued_bytes: int) -> None:
+        """Record that the entry at `index`, of `size` bytes, was applied between the time `began` and now.
+
+        `queued_bytes` is the total size of the operations that have missed this entry.
+        """
         if index != self._last_index:
             return
         now = self._now()
         self._mean_seconds += (now - self._appended_at - self._mean_seconds) * _WEIGHT
         if self.due_at == math.inf:
-            self.due_at = now + min(GATHER_SECONDS, GATHER_SHARE * self._mean_seconds)
+            self.due_at = now + self._longest_wait(now - began)
+            self._enough_bytes = min(queued_bytes + RETURNED_SHARE * size, GATHER_BYTES)
+
+    def _longest_wait(self, apply_seconds: float) -> float:
+        usual = min(GATHER_SHARE * self._mean_seconds, GATHER_SECONDS)
+        loaded = min(LOADED_GATHER_FACTOR * apply_seconds, LOADED_GATHER_SHARE * self._mean_seconds, SLOW_ENTRY_SECONDS)
+        return max(usual, loaded)

@@ -7,7 +7,13 @@ import math
 import pytest
 
 from raftcluster.consensus import entry_pace
-from raftcluster.consensus.entry_pace import GATHER_SECONDS, SLOW_ENTRY_SECONDS
+from raftcluster.consensus.entry_pace import (
+    GATHER_BYTES,
+    GATHER_SECONDS,
+    LOADED_GATHER_SHARE,
+    SLOW_ENTRY_SECONDS,
+    EntryPace,
+)
 from raftcluster.consensus.ports import Bounds
 from tests.consensus.delayed_network import STEP_SECONDS, DelayedNetwork
 
@@ -81,6 +87,42 @@ def test_busy_leader_appends_after_a_short_batching_delay() -> None:
     assert 0 < network.leader.pause() < GATHER_SECONDS
     network.wait(GATHER_SECONDS)
     assert network.leader.journal.last_index == last_index + 1
+
+
+def test_batching_delay_ends_when_the_callers_are_back() -> None:
+    network = with_delay(40)
+    make_busy(network)
+    assert steps_until_appended(network, CALLERS) == 1
+    network = with_delay(40)
+    make_busy(network)
+    assert steps_until_appended(network, CALLERS // 2) > 1
+
+
+def busy_pace(latency: float, apply_seconds: float, size: int = 1000, queued_bytes: int = 0) -> EntryPace:
+    """Return the pace of a busy leader whose entries take `latency` seconds. It has applied the last one at time 0."""
+    pace = EntryPace(lambda: 0.0)
+    for index in range(1, 200):
+        pace.on_appended(index, CALLERS, -latency, round_trip=0.0)
+        assert not pace.is_due(math.nextafter(math.inf, 0), 10 * GATHER_BYTES), "the entry is still in flight"
+        pace.on_applied(index, size, -apply_seconds, queued_bytes)
+    return pace
+
+
+def test_batching_delay_grows_with_the_time_for_applying_up_to_its_limits() -> None:
+    assert busy_pace(0.008, apply_seconds=0.0001).due_at == GATHER_SECONDS
+    assert GATHER_SECONDS < busy_pace(0.008, apply_seconds=0.0005).due_at < busy_pace(0.008, apply_seconds=0.001).due_at
+    assert busy_pace(0.004, apply_seconds=0.003).due_at == pytest.approx(LOADED_GATHER_SHARE * 0.004)
+    assert busy_pace(0.018, apply_seconds=0.010).due_at == SLOW_ENTRY_SECONDS
+
+
+def test_operations_that_missed_an_entry_do_not_count_as_returned_callers() -> None:
+    pace = busy_pace(0.008, apply_seconds=0.001, size=1000, queued_bytes=3000)
+    assert not pace.is_due(0.0, 3500)
+    assert pace.is_due(0.0, 4000)
+
+
+def test_batching_delay_ends_when_the_queue_is_large() -> None:
+    assert busy_pace(0.008, apply_seconds=0.001, size=4 * GATHER_BYTES).is_due(0.0, GATHER_BYTES)
 
 
 def test_batching_delay_is_skipped_after_an_idle_period() -> None:
