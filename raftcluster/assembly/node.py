@@ -11,7 +11,11 @@ raise `Rejected`, and `close` does nothing.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.hosts.firewall.nft", "raftcluster.lifecycle.forming.roster"]
+__lazy_modules__ = [
+    "raftcluster.hosts.firewall.nft",
+    "raftcluster.lifecycle.forming.roster",
+    "raftcluster.verification.report",
+]
 
 import os
 from collections.abc import Iterator, Sequence

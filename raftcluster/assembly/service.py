@@ -6,6 +6,7 @@ __lazy_modules__ = [
     "raftcluster.assembly.cluster_steps",
     "raftcluster.assembly.operations",
     "raftcluster.assembly.restarts",
+    "raftcluster.lifecycle.forming.mark",
     "raftcluster.lifecycle.standalone",
 ]
 
@@ -210,7 +211,7 @@ class Service(CoreService[Node]):
 
     def _open_node(self) -> Node:
         extensions = self._extensions
-        if self._mark.failure:
+        if self._mark is not None and self._mark.failure:
             extensions = [*extensions, MarkAlarm(self._mark.failure)]
         ready_seconds = 0 if self._handover.is_restarting else self._ready_seconds
         node = self._open(extensions=extensions, ready_seconds=ready_seconds)

@@ -22,6 +22,8 @@ may be lazy (`__lazy_modules__`) if no worker may make the call.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.calls.remote_stream"]
+
 import inspect
 import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence

@@ -12,13 +12,11 @@ from raftcluster.calls.call import SocketCall
 from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_client import NodeClient
 from raftcluster.calls.node_connection import NodeConnection
-from raftcluster.calls.protocol import CANCEL, ITEM, MORE
+from raftcluster.calls.protocol import CANCEL, CHANGES, ITEM, MORE
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.internal.waiting.wait_queues import Attempt, Outlook, WaitQueues
 
-CHANGES: Final = "changes.watch"
-"""The name of the change notification stream. While it is not open, waiters poll."""
 REQUEST_SECONDS: Final = 1.0
 """Delay before the stream is requested again after the node refused or ended it."""
 

@@ -5,6 +5,8 @@ See `Config` for keys and errors.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.config.registration"]
+
 import math
 import time
 from collections.abc import Callable, Sequence

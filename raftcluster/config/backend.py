@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.config.registration"]
+
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 from raftcluster import codec
+from raftcluster.codec import Value
 from raftcluster.config import history
 from raftcluster.config.local_keys import LocalRows, LocalValues
 from raftcluster.config.machine import NAME, ChangePage, read_changes, read_keys, read_revision
@@ -60,7 +63,6 @@ class ConfigBackend:
         self.peers = peers
         self._has_mail = has_mail
         self.history_of = partial(history.History, host)
-        self.register_schema = partial(register_schema, host)
         self.read_values = partial(read_values, host)
         self.schema_prefixes = SchemaPrefixes(host)
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
@@ -78,6 +80,10 @@ class ConfigBackend:
         self._local_token = os.urandom(16)
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
+
+    def register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
+        """Register the schema of the settings below `prefix`. See `registration`."""
+        return register_schema(self.host, prefix, document, version, deadline)
 
     def key_pages(self, prefix: str, consistency: Consistency = "local") -> Iterator[list[str]]:
         """Yield the result of `Config.keys` in pages."""

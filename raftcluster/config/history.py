@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.config.change_chain"]
+
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -7,7 +7,12 @@ by this process, because only it knows the constraints between its fields.
 from __future__ import annotations
 
 # Only the functions that run in the node use these, so workers do not load them.
-__lazy_modules__ = ["raftcluster.config.machine", "raftcluster.config.paging", "raftcluster.config.schema"]
+__lazy_modules__ = [
+    "raftcluster.config.machine",
+    "raftcluster.config.paging",
+    "raftcluster.config.registration",
+    "raftcluster.config.schema",
+]
 
 import dataclasses
 import enum

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.leases.holder"]
+
 from functools import partial
 from typing import Final
 

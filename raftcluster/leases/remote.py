@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.calls.remote_stream", "raftcluster.calls.remote_wait_queues"]
+
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn

@@ -25,7 +25,7 @@ from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.lifecycle import keeping_data, machine_record
 from raftcluster.lifecycle.app import expands_app
-from raftcluster.lifecycle.backup.offline import REJOIN
+from raftcluster.lifecycle.interruptions import REJOIN
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.progress_log import log_progress

@@ -11,8 +11,10 @@ from __future__ import annotations
 __lazy_modules__ = [
     "raftcluster.hosts.firewall.nft",
     "raftcluster.hosts.firewall.table",
+    "raftcluster.lifecycle.forming.mark",
     "raftcluster.lifecycle.teardown_steps",
     "raftcluster.lifecycle.teardown_watch",
+    "raftcluster.membership.trust.manifest_chain",
 ]
 
 import fcntl

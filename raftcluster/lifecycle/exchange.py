@@ -20,8 +20,8 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, hand_over
 from raftcluster.internal.system.file_status import exists, is_socket, is_symlink
-from raftcluster.lifecycle.backup.offline import KEEPS_DATA as KEEPS_DATA
-from raftcluster.lifecycle.backup.offline import REJOIN, check_finished
+from raftcluster.lifecycle.interruptions import KEEPS_DATA as KEEPS_DATA
+from raftcluster.lifecycle.interruptions import REJOIN, check_finished
 from raftcluster.storage.directory import (
     BEFORE,
     EVENTS,

@@ -39,8 +39,9 @@ from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.internal.system.launcher import reuse_command, this_host_command
 from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
-from raftcluster.lifecycle.backup.offline import KEEPS_DATA, REJOIN, StoppedNode, check_finished
+from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
+from raftcluster.lifecycle.interruptions import REJOIN, check_finished, is_joining_with_data
 from raftcluster.lifecycle.inventory import read_inventory
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
@@ -89,7 +90,7 @@ def join(
 ) -> Joined:
     """Replace the cluster of one in `path` with the member that `ask` creates in the directory that it is given."""
     with DataDirectory.open(path) as directory:
-        if not _is_decided(path):
+        if not is_joining_with_data(path):
             old = _standalone_node(directory, product)
             new = exchange.staging_folder(directory, old) / "new"
             if has_former_node(new, token_id):  # An interrupted call has joined with another token.
@@ -166,7 +167,7 @@ def import_bundle(path: Path, folder: str | os.PathLike[str], program: Program) 
 
 def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program: Program) -> Joined:
     with DataDirectory.open(path) as directory:
-        if not _is_decided(path):
+        if not is_joining_with_data(path):
             old = _standalone_node(directory, None)
             new = exchange.staging_folder(directory, old) / "new"
             with _saved(directory, old, program) as (check, inventory):
@@ -179,14 +180,10 @@ def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program:
 
 def finish(path: Path) -> None:
     """If a join was interrupted in step 3, complete it. That needs neither the token nor the cluster."""
-    if _is_decided(path):
+    if is_joining_with_data(path):
         with as_owner(), DataDirectory.open(path) as directory:
-            if _is_decided(path):
+            if is_joining_with_data(path):
                 _finish(directory)
-
-
-def _is_decided(path: Path) -> bool:
-    return is_dir(path) and (read_object(path / REJOIN) or {}).get(KEEPS_DATA) is True
 
 
 def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str, Any]:

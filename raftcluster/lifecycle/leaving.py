@@ -25,7 +25,7 @@ import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from raftcluster.errors import InProgress, RaftclusterError
 from raftcluster.events.log import EventLog
@@ -40,27 +40,16 @@ from raftcluster.internal.system.launcher import Launcher, lock_holder
 from raftcluster.lifecycle import destruction, teardown_watch
 from raftcluster.lifecycle.backup import recovery, restore
 from raftcluster.lifecycle.backup.file import Summary, summarize
-from raftcluster.lifecycle.backup.offline import RECOVER, RESTORE, check_finished
+from raftcluster.lifecycle.interruptions import RECOVER, RESTORE, check_finished
 from raftcluster.lifecycle.last_failure import forget_failure
 from raftcluster.lifecycle.machine_set import MachineSet
-from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.program import Application, choose_extensions
 from raftcluster.lifecycle.running_node import ask_running
-from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.node_record import FORMER_BACKUP, LEFT, has_mail
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.membership.trust.keystore import Keystore
-from raftcluster.migration import Migration
 from raftcluster.storage.directory import LEAVE, MERGE, DataDirectory, archive, knows_removal
-
-
-class Application(NamedTuple):
-    """The arguments of `Node.open` that are needed to read a stopped node's data."""
-
-    load_mail: LoadMail
-    machines: Sequence[StateMachine | Migration] = ()
-    extensions: GivenExtensions = ()
-    features: Sequence[str] | None = None
 
 
 def leave(

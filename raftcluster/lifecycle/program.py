@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.events.catalogue import CATALOGUE, SEVERITIES
 from raftcluster.extension import AuditTrail, Call, EventKind, Extension, GatedMachine, RecordedFiles
 from raftcluster.internal.arguments import check_not_async, invalid
+from raftcluster.machine import StateMachine
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import CORE_FOLDERS
 
@@ -33,6 +34,15 @@ _LISTS: Final[dict[str, type]] = {
 }
 """The attributes of an extension that are lists, each with the class of its items."""
 _HOOKS: Final = [name for name, value in vars(Extension).items() if callable(value) and not name.startswith("_")]
+
+
+class Application(NamedTuple):
+    """The arguments of `Node.open` that are needed to read a stopped node's data."""
+
+    load_mail: LoadMail
+    machines: Sequence[StateMachine | Migration] = ()
+    extensions: GivenExtensions = ()
+    features: Sequence[str] | None = None
 
 
 def choose_extensions(load_mail: LoadMail, has_mail: bool, given: GivenExtensions) -> list[Extension]:

@@ -44,9 +44,10 @@ from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.app import expands_app
-from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
+from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.bootstrap import make_offer, wants_firewall
 from raftcluster.lifecycle.examination import Part, examine
+from raftcluster.lifecycle.interruptions import REJOIN, check_finished
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.progress_log import log_progress

@@ -22,8 +22,9 @@ from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.app import expands_app
-from raftcluster.lifecycle.backup.offline import check_finished, replay
+from raftcluster.lifecycle.backup.offline import replay
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
+from raftcluster.lifecycle.interruptions import check_finished
 from raftcluster.lifecycle.machine_set import MachineSet, checkpoint_features
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import refuse_damaged

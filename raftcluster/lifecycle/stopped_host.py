@@ -28,16 +28,17 @@ from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader, caller_identity
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import UNIT, Launcher, lock_holder
-from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, read_evidence
 from raftcluster.lifecycle.forming.mark import Mark
+from raftcluster.lifecycle.interruptions import check_finished
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.machine_watch import is_holdup
 from raftcluster.lifecycle.service_file import service_setting
+from raftcluster.membership.joining.node_record import stored_launcher
 from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
 from raftcluster.membership.reporting.confirmation import is_removed_by_peers
-from raftcluster.membership.reporting.stored_situation import stored_launcher, stored_step
+from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage import disk

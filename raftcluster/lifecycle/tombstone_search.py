@@ -7,6 +7,8 @@ therefore come from an untrusted source. A node of another cluster or another pr
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.membership.joining.join_protocol"]
+
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from typing import Final

@@ -5,6 +5,8 @@ This module maintains their evidence file, and turns their findings into errors,
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.membership.reporting.stored_situation"]
+
 import json
 from collections import deque
 from collections.abc import Callable, Mapping

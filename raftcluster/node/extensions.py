@@ -11,7 +11,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from raftcluster.calls.call import SocketCall
-from raftcluster.calls.known_node import PROVISIONAL
+from raftcluster.calls.protocol import PROVISIONAL
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.events.audit import AuditTrail

@@ -2,6 +2,12 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.calls.remote_stream",
+    "raftcluster.calls.remote_tables",
+    "raftcluster.calls.remote_wait_queues",
+]
+
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -12,10 +18,10 @@ from uuid import UUID
 
 from raftcluster.calls.call import Resumption, SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
-from raftcluster.calls.protocol import VALUE
+from raftcluster.calls.protocol import CHANGES, VALUE
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_tables import Read, run_query
-from raftcluster.calls.remote_wait_queues import CHANGES, RemoteWaitQueues
+from raftcluster.calls.remote_wait_queues import RemoteWaitQueues
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal import limits

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.node.no_leader"]
+
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress

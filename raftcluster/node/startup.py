@@ -17,8 +17,8 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import note_start_by_owner, other_owner, owner_remedy
 from raftcluster.internal.system.file_status import exists
-from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.forming.roster import Roster, secret_faults
+from raftcluster.lifecycle.interruptions import check_finished
 from raftcluster.membership.joining import creation
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.reconciliation.reconciler import GENESIS, check_not_removed

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.lifecycle.stopped_host"]
+
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, closing
 from typing import Any
@@ -39,7 +41,8 @@ class NodeStorage:
         self.recorder = undo.enter_context(closing(recorder))
 
         examination = examine(directory)
-        refuse_damaged(directory, metadata, examination, has_app=has_app)
+        if examination.faults:
+            refuse_damaged(directory, metadata, examination, has_app=has_app)
         self.log = undo.enter_context(closing(LogStore(directory.log, stored=examination.log)))
         self.tables = undo.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self.log.written)))
         self.local = LocalStore(undo.enter_context(closing(LocalDatabase(directory.local))))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.calls.remote_stream"]
+
 import weakref
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, Protocol

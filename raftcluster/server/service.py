@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.lifecycle.forming.empty_host", "raftcluster.lifecycle.forming.roster"]
+__lazy_modules__ = [
+    "raftcluster.lifecycle.forming.empty_host",
+    "raftcluster.lifecycle.forming.mark",
+    "raftcluster.lifecycle.forming.roster",
+]
 
 import os
 import sys
@@ -86,7 +90,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._workers_group = workers_group
         self._groups: dict[Right, str | int | None] = {"read": read_group, "change": change_group}
         self._web_address = None if web is None else to_address(web, "web")
-        self._mark = Mark(path, marks)
+        self._mark = None if roster is None else Mark(path, marks)
         self._product = product
         self._roster = roster
         self._join = join
@@ -127,7 +131,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._pid = os.getpid()
         if not self.form():
             raise Unavailable("stopped before the cluster was formed", subject=str(self._path))
-        if self._roster is not None:
+        if self._mark is not None:
             self._mark.write()
         with ExitStack() as starting:
             if self._is_dedicated:
@@ -219,6 +223,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
 
         pin_code()  # The wait may outlast an upgrade of the package.
         self._waiting = Waiting("asking the listed hosts")
+        assert self._mark is not None
         host = EmptyHost(self._path, self._roster, self._mark, self._product, self._join, is_stopped, report)
         with ExitStack() as answering:
             self._answer_while_waiting(answering)

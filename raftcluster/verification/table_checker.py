@@ -8,6 +8,8 @@ at most `VERIFY_SHARE` of a core, and the tick thread waits for at most one piec
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.storage.digest", "raftcluster.verification.answer"]
+
 import hashlib
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence

@@ -9,6 +9,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.verification.answer", "raftcluster.verification.report"]
+
 import os
 import threading
 import time

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from raftcluster import Node, Rejected, StorageFailed, Unavailable, Worker, WorkerServer
-from raftcluster.calls.remote_wait_queues import CHANGES
+from raftcluster.calls.protocol import CHANGES
 from raftcluster.events.system_log import SystemLog
 from raftcluster.internal.waiting.wait_queues import INVITED, POLL_SECONDS, Outlook, WaitQueues
 from raftcluster.objects import Delivery, Dict, Queue, read

@@ -10,13 +10,10 @@ from __future__ import annotations
 
 __lazy_modules__ = ["raftcluster.objects.queue"]
 
-import shlex
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import ExitStack, closing
-from pathlib import Path
 from queue import SimpleQueue
-from typing import Final
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.consensus import recovery, voter_set
@@ -29,7 +26,6 @@ from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.merging import all_rows
-from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.timing.time_jumps import Rewindable, believed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
 from raftcluster.lifecycle import machine_record
@@ -40,21 +36,11 @@ from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import FACTS, FORMER_PRODUCT, ClusterView
 from raftcluster.membership.teardown.division import Divisible, are_queues_elsewhere
 from raftcluster.objects.queue import Queue, erase_items
-from raftcluster.storage.directory import LEAVE, DataDirectory, read_file, read_object
+from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.storage.former_records import FORMER
 from raftcluster.storage.log import LogStore, segment_files
 from raftcluster.storage.ports import Entry, Record, Snapshot
 from raftcluster.storage.tables import LmdbTableStore
-
-REJOIN: Final = "rejoin.json"
-RESTORE: Final = "restore.json"
-RECOVER: Final = "recover.json"
-"""Names of the marker files for the `rejoin`, `restore` and `recover` commands.
-
-A command creates its file before it changes or replaces the node's data, and removes the file once it has finished.
-"""
-KEEPS_DATA: Final = "keeps_data"
-"""Field of rejoin.json that is true if the member is replaced by a join with `keep_data`, and not by `rejoin`."""
 
 
 class StoppedNode(Closing):
@@ -264,24 +250,6 @@ def replay(
             if migrator is not None:
                 migrator.on_entry()
     return applier
-
-
-def check_finished(path: Path) -> None:
-    """Raise `StorageRefusal` if a command that replaces the node in the data directory `path` was interrupted."""
-    if exists(path / REJOIN) and (read_object(path / REJOIN) or {}).get(KEEPS_DATA):
-        raise StorageRefusal(
-            "a join with this host's data was started but did not finish",
-            subject=str(path),
-            remedy=f"start the node in {path}, or repeat the command that joined",
-        )
-    commands = {LEAVE: "destroy --this-host --keep-data", RESTORE: "restore", RECOVER: "recover", REJOIN: "rejoin"}
-    for file, verb in commands.items():
-        if exists(path / file):
-            raise StorageRefusal(
-                f"an earlier {Path(file).stem} was started but did not finish",
-                subject=str(path),
-                remedy="run it again: " + shlex.join(["raftcluster", "-C", str(path), *verb.split()]),
-            )
 
 
 def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None]], None]) -> bool:

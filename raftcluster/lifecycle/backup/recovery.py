@@ -45,8 +45,9 @@ from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_owner, as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.app import expands_app
-from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
+from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.examination import Part, examine
+from raftcluster.lifecycle.interruptions import RECOVER, check_finished
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import refuse_damaged, step_instead_of_start

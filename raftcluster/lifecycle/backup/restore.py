@@ -41,8 +41,9 @@ from raftcluster.internal.timing.time_jumps import LARGE_JUMP_MS, check_today, d
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, summarize
-from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
+from raftcluster.lifecycle.backup.offline import StoppedNode, wait_for_write
 from raftcluster.lifecycle.bootstrap import check_volume, firewall_record, own_addresses
+from raftcluster.lifecycle.interruptions import RESTORE
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.own_name import name_among
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions

@@ -32,11 +32,11 @@ from raftcluster.internal.concurrency import fan_out
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import bootstrap
-from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, FormingAnswer, Question
 from raftcluster.lifecycle.forming.roster import Roster, check_secret_is_private
+from raftcluster.lifecycle.interruptions import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.own_name import named_like_this_host
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
 from raftcluster.membership.reporting.two_hosts import two_hosts_note

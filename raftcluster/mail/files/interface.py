@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.files.results"]
+
 from abc import ABC, abstractmethod
 
 from raftcluster.config.results import ConfigVersion

@@ -7,7 +7,7 @@ only in this node's files, not in the Raft log, snapshots or backups. `read` ret
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.maillog.exporter"]
+__lazy_modules__ = ["raftcluster.mail.maillog.exporter", "raftcluster.mail.maillog.formats"]
 
 import os
 import threading
@@ -51,10 +51,7 @@ class MailLogBackend:
         self.folder = folder
         self._local = local
         self._supervision = Supervision.current()
-        name, node_id, cluster, cluster_id = (
-            str(metadata[key]) for key in ("name", "node_id", "cluster", "cluster_id")
-        )
-        self._device = Device(name, node_id, cluster, cluster_id, VERSION)
+        self._metadata = metadata
         # Guards changes of the settings, and `close`.
         self._lock = threading.Lock()
         self._writer: MailLogWriter | None = None
@@ -175,7 +172,11 @@ class MailLogBackend:
                 self._exporter = None
                 exporter.close()
             elif self.settings.export:
-                self._exporter = Exporter(self.folder, self._device, self.settings, self.durable)
+                name, node_id, cluster, cluster_id = (
+                    str(self._metadata[key]) for key in ("name", "node_id", "cluster", "cluster_id")
+                )
+                device = Device(name, node_id, cluster, cluster_id, VERSION)
+                self._exporter = Exporter(self.folder, device, self.settings, self.durable)
 
     def _on_durable(self) -> None:
         if (exporter := self._exporter) is not None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.maillog.merge"]
+
 import os
 import threading
 from collections.abc import Callable

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.maillog.merge"]
+
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
@@ -9,6 +11,7 @@ from dataclasses import replace
 from functools import partial, wraps
 from typing import Any, Final
 
+from raftcluster.calls.items import ConvertedItems
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.extension import BuiltInContext, Extension, Metric, NodeContext, StreamService
@@ -16,10 +19,12 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
 from raftcluster.internal.retries.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
 from raftcluster.internal.timing.time_jumps import unconfirmed_ms
-from raftcluster.mail.maillog import remote, remote_reading
+from raftcluster.mail.maillog import remote
 from raftcluster.mail.maillog.api import MailLog, MailLogBackend
 from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
+from raftcluster.mail.maillog.interface import LINES
+from raftcluster.mail.maillog.merge import LineBatch
 
 MAILLOG_STREAMS: Final = 8
 """Maximum number of concurrent streams on which members read this node's mail log, one per reading client."""
@@ -39,6 +44,18 @@ def _write_once(extension: MailLogExtension, **entry: Any) -> None:
         extension.maillog.write(**entry)
 
 
+class _LineBatches(ConvertedItems):
+    def __init__(
+        self, extension: MailLogExtension, *, since: float | None = None, follow: bool = False, own_only: bool = False
+    ) -> None:
+        self._merge = extension.cluster_logs.merge(since, follow=follow, own_only=own_only)
+        super().__init__(self._merge.line_batches(), LineBatch.to_value)
+
+    def close(self) -> None:
+        super().close()
+        self._merge.close()
+
+
 class MailLogExtension(Extension):
     """The mail log extension. Once open, it has this node's `maillog` and its `backend`, and the `cluster_logs`."""
 
@@ -46,7 +63,7 @@ class MailLogExtension(Extension):
     calls = (
         replace(remote.WRITE, run=_write_once),
         *(call for call in remote.CALLS if call is not remote.WRITE),
-        *remote_reading.CALLS,
+        replace(LINES, run=_LineBatches),
     )
     folders = (FOLDER,)
 

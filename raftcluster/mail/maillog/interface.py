@@ -10,8 +10,13 @@ from __future__ import annotations
 __lazy_modules__ = ["raftcluster.status"]
 
 from abc import ABC, abstractmethod
+from typing import Final
 
+from raftcluster.calls.call import SocketCall
 from raftcluster.status import MailLogStatus
+
+LINES: Final = SocketCall("logs.lines", workers=False, right="change", is_stream=True)
+"""The call that streams the merged log, which `remote_reading` parses."""
 
 
 class MailLogInterface(ABC):

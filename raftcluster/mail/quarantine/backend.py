@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.quarantine.search.search"]
+__lazy_modules__ = [
+    "raftcluster.mail.quarantine.release",
+    "raftcluster.mail.quarantine.search.matching",
+    "raftcluster.mail.quarantine.search.reading",
+    "raftcluster.mail.quarantine.search.search",
+]
 
+import threading
 import time
+from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
 from raftcluster.internal.arguments import check_utf8
@@ -56,11 +63,16 @@ class QuarantineBackend:
         self.host = host
         self.alone = alone
         self.attachment = Attachment(host)
-        self.releaser = Releaser(host, self.attachment, self._delivery_of, alone)
+        self._closed = threading.Event()
         self.storage: MessageStorage | None = None
         """The node's own store, or None if the application stores the messages."""
         self.index: SearchIndex | None = None
         """The index of the node's own store."""
+
+    @cached_property
+    def releaser(self) -> Releaser:
+        """The releases of this node, which cannot deliver anything before `attach`."""
+        return Releaser(self.host, self.attachment, self._delivery_of, self.alone, self._closed)
 
     def attach(
         self,
@@ -74,6 +86,7 @@ class QuarantineBackend:
         self.attachment.open_message = open_message
         self.attachment.deliver = deliver
         self.storage = storage
+        _ = self.releaser  # This loads its code, so that no message has to wait for that.
 
     @steps.stepwise
     async def new_id(self) -> str:
@@ -140,7 +153,7 @@ class QuarantineBackend:
 
     def close(self) -> None:
         """Stop proposing the outcomes of releases. Idempotent."""
-        self.releaser.close()
+        self._closed.set()
 
     def _delivery_of(self, message: HeldMessage) -> Deliver:
         assert self.attachment.deliver is not None

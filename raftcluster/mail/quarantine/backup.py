@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.store"]
+__lazy_modules__ = [
+    "raftcluster.mail.quarantine.copies.census",
+    "raftcluster.mail.quarantine.copies.copies",
+    "raftcluster.mail.quarantine.reasons",
+    "raftcluster.mail.quarantine.store",
+]
 
 import io
 import os
@@ -17,7 +22,6 @@ from raftcluster.errors import Unavailable
 from raftcluster.extension import NodeContext, RecordedFiles
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.system.file_status import is_file
-from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.copies.copies import fetch_copy
 from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.mail.quarantine.ids import time_of
@@ -40,17 +44,17 @@ class MessageFiles(RecordedFiles, MessageDivision):
     def __init__(self, folder: str) -> None:
         self._folder = folder
 
-    def open(self, context: NodeContext, held_mail: HeldMail | None, census: Census) -> None:
+    def open(self, context: NodeContext, held_mail: HeldMail | None, count_only_on: Callable[[str], int]) -> None:
         """Bind this object to a node. `restore` also works without one.
 
-        `held_mail` is None if the node runs without the quarantine.
+        `held_mail` is None if the node runs without the quarantine. `count_only_on` is that of the node's `Census`.
         """
         self._context = context
         self._host = context.host
         self._links = context.links
         self._directory = context.directory
         self._held_mail = held_mail
-        self._census = census
+        self._count_only_on = count_only_on
 
     def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None:
         *fields, _seal = codec.unpack(value)
@@ -84,7 +88,7 @@ class MessageFiles(RecordedFiles, MessageDivision):
         return sum(not is_file(directory / self._folder / name) for name in names)
 
     def count_only_on(self, node_id: str) -> int:
-        return self._census.count_only_on(node_id)
+        return self._count_only_on(node_id)
 
     def count_expired(self, rows_of: Callable[[str], Iterable[tuple[bytes, bytes]]], time: int) -> int:
         end = NUMBER.pack(time + 1)

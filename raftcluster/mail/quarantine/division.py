@@ -14,7 +14,7 @@ that was down keeps all that it has.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies"]
+__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.reasons"]
 
 import hashlib
 import time

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 # Only the node uses it, so workers do not load it.
-__lazy_modules__ = ["raftcluster.mail.quarantine.search.matching"]
+__lazy_modules__ = [
+    "raftcluster.calls.preparation",
+    "raftcluster.mail.quarantine.search.matching",
+    "raftcluster.mail.quarantine.sending",
+]
 
 import time
 from collections.abc import Iterator

@@ -11,6 +11,12 @@ host, which receives its `Bundle` as soon as a generation has a certificate for 
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "raftcluster.membership.joining",
+    "raftcluster.membership.joining.absent_members",
+    "raftcluster.membership.joining.join_protocol",
+]
+
 import secrets
 import threading
 import time
@@ -174,7 +180,7 @@ class Admission:
                 raise Unavailable(f"generation {number} was aborted: {admitting.reason}", remedy="try again")
             text = generation_progress(view, view.pending.number if view.pending else number)
             # Resend the same text after a quiet wait, as a keepalive for the host.
-            if text != last_text or not self._wait(seen):
+            if text != last_text or not self._wait(seen, protocol.PROGRESS_INTERVAL):
                 progress(text)
                 last_text = text
         raise Unavailable(f"generation {number} was not issued within {seconds:g} s", remedy="try again")
@@ -532,7 +538,7 @@ class Admission:
         stream.send({"bundle": bundle.message(), HASH_SEED: self._node.hash_seed()})
         stream.receive()
 
-    def _wait(self, seen: int, seconds: float = protocol.PROGRESS_INTERVAL) -> bool:
+    def _wait(self, seen: int, seconds: float) -> bool:
         """Wait until the table change count differs from `seen`. Return False if `seconds` pass first."""
         with self._changed:
             return self._changed.wait_for(lambda: self._changes != seen, seconds)

@@ -19,6 +19,8 @@ request, so it cannot be replayed on another connection or for another key.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.membership.trust"]
+
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing

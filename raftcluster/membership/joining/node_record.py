@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
 
-from raftcluster.membership.state.records import ClusterFacts
+from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.system.launcher import SOME_APP, Launcher
+from raftcluster.membership.state.records import ClusterFacts, product_name
 from raftcluster.transport.ports import Address
 
 REJOINED: Final = "rejoined"
@@ -67,3 +70,12 @@ def cluster_fields(info: ClusterFacts, node_id: str, advertise: Address) -> dict
     """Return the fields of node.json that are also in the cluster's tables."""
     cluster = {"cluster_id": info.cluster_id, "cluster": info.name, "founder": info.founder}
     return {**cluster, "realm": info.realm, "lab": info.lab, "node_id": node_id, "advertise": list(advertise)}
+
+
+def stored_launcher(path: Path, node: Mapping[str, Any], *, has_app: bool = False) -> Launcher:
+    """Return the launcher for the node in `path`. `node` is the content of its node.json.
+
+    A product other than raftcluster is assumed to be an embedding application, as if `has_app` were set.
+    """
+    has_app = has_app or product_name(node["product"]) != product_name(PRODUCT)
+    return Launcher.find(path, node["name"], app=SOME_APP if has_app else "")

@@ -12,6 +12,8 @@ that its removal has started.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.membership.joining.join_protocol", "raftcluster.membership.trust"]
+
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -6,6 +6,8 @@ may block on the disk, on the child process that mints certificates, or on a com
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.membership.trust"]
+
 import json
 import secrets
 import time

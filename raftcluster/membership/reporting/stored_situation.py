@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
-from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from raftcluster.errors import RaftclusterError, Removed
-from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.steps import Step
-from raftcluster.internal.system.launcher import SOME_APP, Launcher
 from raftcluster.membership.changes.data_loss import ask_for_status
 from raftcluster.membership.joining.join_protocol import public_query, request_greeting
-from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.joining.node_record import has_mail, stored_launcher
 from raftcluster.membership.reporting.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.reporting.confirmation import ask_concurrently
-from raftcluster.membership.state.records import product_name
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.recovery_statement import standing_of
 from raftcluster.storage.directory import DataDirectory
@@ -44,15 +40,6 @@ class _PeerAnswer(NamedTuple):
     """The last index of the peer's log. Set only for a peer without a leader, whose log is not growing."""
     receipt: dict[str, int] | None = None
     """The peer's own receipt. Set only for a peer with a leader, whose log keeps growing."""
-
-
-def stored_launcher(path: Path, node: Mapping[str, Any], *, has_app: bool = False) -> Launcher:
-    """Return the launcher for the node in `path`. `node` is the content of its node.json.
-
-    A product other than raftcluster is assumed to be an embedding application, as if `has_app` were set.
-    """
-    has_app = has_app or product_name(node["product"]) != product_name(PRODUCT)
-    return Launcher.find(path, node["name"], app=SOME_APP if has_app else "")
 
 
 def stored_step(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.membership.trust.manifest_chain"]
+
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any

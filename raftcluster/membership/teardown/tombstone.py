@@ -16,6 +16,8 @@ The first two files are durable before anything is removed. `storage.directory.a
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.membership.trust", "raftcluster.membership.trust.manifest_chain"]
+
 import re
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.calls.preparation"]
+
 from operator import attrgetter
 from typing import Final
 

@@ -6,6 +6,8 @@ and forgotten like any triplet. It expires one `life` after the last mail to it.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.mail.greylist.records.postfix_log"]
+
 from io import BufferedIOBase
 from typing import Final
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.greylist.records.record_file"]
+__lazy_modules__ = ["raftcluster.mail.greylist.records.record_file", "raftcluster.mail.greylist.records.spellings"]
 
 import os
 from collections.abc import Callable, Iterator
