@@ -1,9 +1,10 @@
-"""Keeps a running node on the release with which it started, although it imports some of its code only later.
+"""Keeps a process on the release with which it started, although it imports some of its code only later.
 
 A module that lists another in `__lazy_modules__` imports it at its first use, which may be months after the start. By
 then, an upgrade may have replaced the package's files, or the process may have lost access to them through a `chroot`
 or by dropping privileges. So a starting node reads the sources that are not imported yet, which costs a small fraction
-of importing them, and later imports get exactly those.
+of importing them, and later imports get exactly those. A worker does the same for the parts that it imports when it
+is created.
 
 This covers only the package's own code. A module that is imported lazily must therefore read no file of the package
 while it is imported, and must need no library that a starting node lacks. `tests/conventions/test_import_weight.py`
@@ -15,17 +16,19 @@ from __future__ import annotations
 import os
 import sys
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from importlib.util import spec_from_file_location
+from importlib.util import find_spec, spec_from_file_location
 from typing import Any, Final
 
 _PACKAGE: Final = "raftcluster"
-_LIBRARIES: Final = ("csv", "sortedcontainers")
-"""The libraries that only lazily imported modules use."""
+_LIBRARIES: Final = ("csv", "platform")
+"""The small libraries that only lazily imported modules use."""
+_PINNED_LIBRARY: Final = "sortedcontainers"
+"""A larger one. It is pure Python, so it can be pinned like the package."""
 _LAZY: Final[Any] = getattr(types, "LazyImportType", None)  # Python 3.14 has no lazy imports.
 
 
@@ -34,14 +37,56 @@ def pin_code() -> None:
     """Make later imports of the package's modules independent of its files. Only the first call has an effect."""
     for library in _LIBRARIES:
         import_module(library)
-    package = sys.modules[_PACKAGE]
-    if hasattr(sys, "frozen") or not os.path.isfile(package.__file__ or ""):
-        import_lazy_modules()  # An archive or a frozen program has no files that could be read one by one.
-        return
-    finder = _PinnedFinder(dict(_unimported_sources(_PACKAGE, package.__path__[0])))
+    if _pin(_PINNED_LIBRARY) is None:
+        import_module(_PINNED_LIBRARY)
+    if _pin(_PACKAGE) is None:
+        import_lazy_modules()
+
+
+def import_later(imports: Callable[[], None], parts: Collection[str]) -> Callable[[], None]:
+    """Return a function that calls `imports` once, with the sources that the package has now.
+
+    A fork calls it too, so that the children share the modules, and do not each have to import them.
+
+    Args:
+        imports: A function that imports some of the package's modules.
+        parts: The modules and packages that contain all of those, by their names within the package.
+    """
+    pinned = _pin(_PACKAGE, parts)
+
+    @cache
+    def import_now() -> None:
+        imports()
+        if pinned is not None:
+            pinned.clear()
+
+    if pinned is None:
+        import_now()
+    else:
+        os.register_at_fork(before=import_now)
+    return import_now
+
+
+def _pin(package: str, parts: Collection[str] = ()) -> dict[str, _PinnedLoader] | None:
+    """Direct later imports from `package`, or only from its `parts`, to the present sources, and return their loaders.
+
+    Returns None for an archive or a frozen program, which has no files that could be read one by one.
+    """
+    spec = find_spec(package)
+    if hasattr(sys, "frozen") or spec is None or spec.origin is None or not os.path.isfile(spec.origin):
+        return None
+    folder = os.path.dirname(spec.origin)
+    paths = {f"{package}.{part}": os.path.join(folder, *part.split(".")) for part in parts} or {package: folder}
+    loaders: dict[str, _PinnedLoader] = {}
+    for name, path in paths.items():
+        for module, file in _sources(name, path):
+            if module not in sys.modules:
+                with suppress(OSError):
+                    loaders[module] = _PinnedLoader(module, file)
     # Finders that come earlier, such as that of the C extension, keep their precedence.
     position = sys.meta_path.index(PathFinder) if PathFinder in sys.meta_path else 0
-    sys.meta_path.insert(position, finder)
+    sys.meta_path.insert(position, _PinnedFinder(loaders))
+    return loaders
 
 
 def import_lazy_modules() -> None:
@@ -86,14 +131,16 @@ class _PinnedFinder:
         return None if loader is None else spec_from_file_location(name, loader.path, loader=loader)
 
 
-def _unimported_sources(package: str, folder: str) -> Iterator[tuple[str, _PinnedLoader]]:
-    """Yield the name and a loader of each module in `folder` or below that is readable, and not imported yet."""
-    with suppress(OSError), os.scandir(folder) as entries:
-        for entry in entries:
-            stem, suffix = os.path.splitext(entry.name)
-            name = package if stem == "__init__" else f"{package}.{stem}"
-            if suffix == ".py" and name not in sys.modules:
-                with suppress(OSError):
-                    yield name, _PinnedLoader(name, entry.path)
-            elif not suffix and stem != "__pycache__":
-                yield from _unimported_sources(name, entry.path)
+def _sources(name: str, path: str) -> Iterator[tuple[str, str]]:
+    """Yield the name and the file of each module in a package, or of a single module. `path` lacks the suffix."""
+    try:
+        entries = os.listdir(path)
+    except OSError:
+        yield name, f"{path}.py"
+        return
+    for entry in entries:
+        stem, dot, suffix = entry.partition(".")
+        if suffix == "py":
+            yield name if stem == "__init__" else f"{name}.{stem}", f"{path}/{entry}"
+        elif not dot and stem != "__pycache__":
+            yield from _sources(f"{name}.{stem}", f"{path}/{stem}")
