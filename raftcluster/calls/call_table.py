@@ -17,7 +17,7 @@ or the `part` that has the method.
 
 Arguments and results travel as plain values. The client turns a result back into the node's records, guided by the
 method's return annotation. The names in that annotation must therefore be imported at run time. The import
-may be lazy (`__lazy_modules__`) if no worker may make the call.
+may be lazy (`__lazy_modules__`) if no worker may make the call, or if `assembly.worker` imports that module.
 """
 
 from __future__ import annotations

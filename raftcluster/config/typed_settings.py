@@ -6,7 +6,7 @@ by this process, because only it knows the constraints between its fields.
 
 from __future__ import annotations
 
-# Only the functions that run in the node use these, so workers do not load them.
+# A node needs `registration` only for a schema. Only the node uses the others, so workers do not load them.
 __lazy_modules__ = [
     "raftcluster.config.machine",
     "raftcluster.config.paging",

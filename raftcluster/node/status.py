@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.membership.reporting.two_hosts"]
-
 from collections.abc import Collection, Mapping
 from typing import Any, Final, cast
 

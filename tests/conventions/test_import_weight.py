@@ -61,6 +61,7 @@ WORKER = """
 import sys
 from raftcluster import Worker
 
+Worker(sys.argv[1]).close()
 print(*sys.modules)
 
 import asyncio  # A program that awaits has imported it.
@@ -90,8 +91,8 @@ import msgspec
 class Limits(msgspec.Struct):
     per_hour: int = 100
 
-before = set(sys.modules)
 with Worker(sys.argv[1], timeout=60) as worker:
+    before = set(sys.modules)
     config, notifications, quarantine = worker.config, worker.notifications, worker.quarantine
     worker.status(), worker.greylist.settings(), worker.on_leader(bool).close()
     worker.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", deadline=60)
@@ -128,6 +129,35 @@ with Worker(sys.argv[1], timeout=60) as worker:
     records.load(file)
     print(len(lists.files()), objects.named.__name__, objects.QueueFull.__name__)
 """
+NEW_WORKER = """
+import os, shutil, sys
+from importlib.machinery import PathFinder
+from raftcluster import Worker
+
+def own_modules():
+    return {name for name in sys.modules if name.startswith("raftcluster")}
+
+print(len(own_modules()), flush=True)
+if sys.argv[1] == "fork":
+    if child := os.fork():
+        sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    inherited = own_modules()
+    Worker("absent.sock")
+    assert own_modules() == inherited
+else:  # As after a chroot, neither the package's files nor those of any library can be found.
+    shutil.rmtree(sys.argv[2])
+    sys.meta_path.remove(PathFinder)
+    Worker("absent.sock")
+put_off = {lazy for name in own_modules() for lazy in vars(sys.modules[name]).get("__lazy_modules__", ())}
+print(*put_off - sys.modules.keys())
+"""
+NEVER_USED_BY_A_WORKER = {
+    "asyncio",  # A program that awaits has imported it.
+    *(f"raftcluster.{name}" for name in "config.machine config.paging config.schema events.audit status".split()),
+    *(f"raftcluster.mail.greylist.dns.{name}" for name in "blocklists results".split()),
+    *(f"raftcluster.mail.quarantine.{name}" for name in "search.matching verdict".split()),
+}
+"""What the modules of a worker may put off. Anything else belongs in `_import_parts` of `assembly/worker.py`."""
 COMMAND = """
 import atexit, sys
 from raftcluster.cli.entry import run
@@ -137,6 +167,9 @@ run()
 """
 LAZY = sys.version_info >= (3, 15)
 """Whether `__lazy_modules__` has an effect."""
+WORKER_MODULES = 110
+SERVICE_MODULES = 570
+"""How many of the package's modules the import of `Worker`, and a plain `Service`, may load."""
 NOT_IN_A_COMMAND = [
     *"cryptography lmdb pysyncobj rich raftcluster.config raftcluster.mail raftcluster.node.api".split(),
     *"raftcluster.server raftcluster.storage".split(),
@@ -164,6 +197,17 @@ def test_worker_imports_only_the_modules_it_needs_at_startup() -> None:
     at_first, *later = done.stdout.splitlines()
     assert [name for name in at_first.split() if name in NOT_IN_A_WORKER] == []
     assert [name for name in later if name not in sys.builtin_module_names] == []  # These need no file.
+
+
+@pytest.mark.parametrize("event", ["chroot", "fork"])
+def test_worker_can_be_created_long_after_its_import(tmp_path: Path, event: str) -> None:
+    shutil.copytree(raftcluster.__path__[0], tmp_path / "raftcluster")
+    command = [sys.executable, "-c", NEW_WORKER, event, tmp_path / "raftcluster"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    imported, *put_off = done.stdout.split()
+    assert int(imported) <= WORKER_MODULES or not LAZY
+    assert set(put_off) <= NEVER_USED_BY_A_WORKER
 
 
 @pytest.mark.usefixtures("real_nodes")
@@ -226,12 +270,29 @@ NOT_IN_A_PLAIN_SERVICE = [
     *(f"mail.greylist.{name}" for name in "dns.service importers lists.file_syntax records.record_file".split()),
     *(f"mail.quarantine.{name}" for name in "copies.copies held_mail search.search store".split()),
     *"membership.joining.join objects.definition objects.queue objects.rows server.web.server".split(),
+    *"calls.node_client calls.remote_stream leases.holder membership.joining.join_protocol verification.report".split(),
+    *(f"lifecycle.{name}" for name in "backup.offline forming keeping_data leaving stopped_host".split()),
+    *(f"mail.{name}" for name in "greylist.explain maillog.formats maillog.merge".split()),
+    *(f"mail.quarantine.{name}" for name in "copies release search".split()),
 ]
 MAIL = """
-import socket, sys
+import socket, subprocess, sys
 import raftcluster
 from raftcluster import Envelope
 
+WORKER = '''
+import sys
+from raftcluster import Envelope, Mail, Worker
+
+with Worker(sys.argv[1], timeout=60) as worker:
+    mail = {"client": "192.0.2.10", "sender": "a@shop.example", "recipient": "b@example.org"}
+    worker.greylist.check(**mail, deadline=60)
+    worker.greylist.check_many([Mail(**mail, client_name=None)], deadline=60)
+    worker.config.get("a/b"), worker.maillog.write("antispam", "Quarantined", **mail)
+    envelope = Envelope("a@shop.example")
+    envelope.rcpt("b@example.org")
+    worker.quarantine.release(worker.quarantine.hold(envelope, b"Subject: other\\\\n\\\\n"), 1)
+'''
 path, port = sys.argv[1:3]
 options = {"policy": f"unix:{path}/p", "quarantine": True, "release": ("127.0.0.1", int(port)), "nameservers": "none"}
 with raftcluster.Service(path, ready_seconds=60, **options) as service, socket.socket(socket.AF_UNIX) as postfix:
@@ -250,11 +311,29 @@ with raftcluster.Service(path, ready_seconds=60, **options) as service, socket.s
     envelope = Envelope("a@shop.example")
     envelope.rcpt("b@example.org")
     node.quarantine.release(node.quarantine.hold(envelope, b"Subject: held\\n\\n"), 1)
+    subprocess.run([sys.executable, "-c", WORKER, path], check=True)
     assert node.maillog.flush(60)
     print(*[name for name in sys.modules.keys() - before if name.startswith("raftcluster")])
 """
+OWN_STORE = """
+import hashlib, io, sys
+import raftcluster
+from raftcluster import Envelope
+
+message = b"Subject: held\\n\\n"
+with raftcluster.Service(sys.argv[1], nameservers="none", ready_seconds=60) as service:
+    quarantine = service.node.quarantine
+    quarantine.attach(bytes(32), lambda reference: io.BytesIO(message), lambda *_: "250 Ok")
+    before = set(sys.modules)
+    envelope = Envelope("a@shop.example")
+    envelope.rcpt("b@example.org")
+    digest = hashlib.sha256(message).digest()
+    quarantine.release(quarantine.capture(envelope, digest=digest, size=len(message), reference="1"), 1)
+    print(*[name for name in sys.modules.keys() - before if name.startswith("raftcluster.mail.quarantine")])
+"""
 UPGRADE = """
 import shutil, sys
+from importlib.machinery import PathFinder
 from pathlib import Path
 import raftcluster
 from raftcluster.internal.system.pinned_code import import_lazy_modules
@@ -271,7 +350,8 @@ with raftcluster.Service(path, nameservers="none", ready_seconds=60) as service:
         shutil.rmtree(installed)
     else:
         Path(installed).write_bytes(b"")
-    libraries = {name.partition(".")[0] for name in sys.modules}
+    sys.meta_path.remove(PathFinder)
+    libraries = {"sortedcontainers", *(name.partition(".")[0] for name in sys.modules)}  # It is pinned too.
     assert node.status()["name"] == "one"
     assert node.quarantine.search().messages == []
     import_lazy_modules()
@@ -295,12 +375,17 @@ def test_service_without_options_loads_no_additions(tmp_path: Path) -> None:
     forbidden = [*RARE, *(f"raftcluster.{name}" for name in NOT_IN_A_PLAIN_SERVICE if LAZY)]
     assert "raftcluster.mail.greylist.api" in loaded
     assert [name for name in loaded if name in forbidden] == []
+    assert sum(name.startswith("raftcluster") for name in loaded) <= SERVICE_MODULES or not LAZY
 
 
 def test_mail_imports_nothing_after_the_start(tmp_path: Path) -> None:
     with SmtpServer() as server:
         assert run_on_new_node(MAIL, tmp_path, server.port) == []
-        assert len(server.taken) == 1
+        assert len(server.taken) == 2
+
+
+def test_release_from_the_store_of_an_application_imports_nothing_after_attach(tmp_path: Path) -> None:
+    assert run_on_new_node(OWN_STORE, tmp_path) == []
 
 
 @pytest.mark.parametrize(

@@ -105,7 +105,8 @@ class _PinnedLoader(SourceFileLoader):
 
     def __init__(self, name: str, path: str) -> None:
         super().__init__(name, path)
-        self._source = self.get_data(path)
+        with open(path, "rb", buffering=0) as file:  # Cheaper than `get_data`, for hundreds of files.
+            self._source = file.readall()
 
     def get_code(self, fullname: str) -> types.CodeType | None:
         # Python's cached bytecode saves the compilation. The file is compared twice, since an upgrade may be under way.

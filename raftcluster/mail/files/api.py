@@ -7,8 +7,6 @@ from __future__ import annotations
 
 __lazy_modules__ = [
     "raftcluster.mail.files",
-    "raftcluster.mail.files.content",
-    "raftcluster.mail.files.results",
     "raftcluster.mail.files.source",
     "raftcluster.mail.files.usage",
     "raftcluster.mail.files.writer",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.files.content", "raftcluster.mail.files.writer"]
+__lazy_modules__ = ["raftcluster.mail.files.writer"]
 
 import os
 from collections.abc import Mapping, Sequence

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.files.results"]
-
 from abc import ABC, abstractmethod
 
 from raftcluster.config.results import ConfigVersion

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.files.content"]
-
 import zlib
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -11,8 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import to_async
-from raftcluster.mail.files import limits
-from raftcluster.mail.files.content import with_text
+from raftcluster.mail.files import content, limits
 from raftcluster.mail.files.interface import SharedFilesInterface
 
 if TYPE_CHECKING:
@@ -62,6 +59,6 @@ class RemoteFiles(ApiPart):
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
         """Like `get`, but return the `text` instead of the compressed `value`."""
-        return with_text(name, self.get(name, node=node, revision=revision)._asdict())
+        return content.with_text(name, self.get(name, node=node, revision=revision)._asdict())
 
     aread = to_async(read)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.greylist.dns.blocklists"]
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 __lazy_modules__ = [
     "raftcluster.mail.quarantine.copies.census",
     "raftcluster.mail.quarantine.copies.copies",
-    "raftcluster.mail.quarantine.reasons",
     "raftcluster.mail.quarantine.store",
 ]
 

@@ -14,7 +14,7 @@ that was down keeps all that it has.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.reasons"]
+__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies"]
 
 import hashlib
 import time

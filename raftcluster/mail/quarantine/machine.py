@@ -222,6 +222,21 @@ class Release(NamedTuple):
     """Token of the claim that moved this release to `delivered`, or 0. `claim-again` resets it to 0."""
 
 
+class MessageState(NamedTuple):
+    """A row of the `states` table. Times are cluster time in milliseconds."""
+
+    captured: int
+    expires: int
+    delivered: int
+    size: int
+    """The size of the record in bytes."""
+
+    @classmethod
+    def of(cls, row: bytes) -> MessageState:
+        """Unpack a row."""
+        return cls(*codec.unpack(row))
+
+
 class HeldMessage(NamedTuple):
     """A message in the quarantine. Times are cluster time in milliseconds."""
 

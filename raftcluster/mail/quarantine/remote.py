@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-# Only the node uses it, so workers do not load it.
+# Only the node uses `matching`, and only clients use the others.
 __lazy_modules__ = [
     "raftcluster.calls.preparation",
     "raftcluster.mail.quarantine.search.matching",

@@ -17,9 +17,18 @@ from typing import Final
 
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.machines.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine.machine import NAME, RETENTION, HeldMessage, read_evictable, read_usage
+from raftcluster.mail.quarantine.machine import (
+    EXPIRIES,
+    NAME,
+    RETENTION,
+    STATES,
+    HeldMessage,
+    MessageState,
+    read_evictable,
+    read_usage,
+)
 from raftcluster.mail.quarantine.rules import QuarantineFull
 from raftcluster.mail.quarantine.settings import (
     cluster_remedy,
@@ -201,3 +210,11 @@ class StoreRoom(Background):
         self.make_room(0, EVICTION_SECONDS)
         self.apply_retention()
         return EVICTION_SECONDS
+
+
+def read_next_to_expire(tables: ReadTables) -> MessageState | None:
+    """Return the state of the message that expires first, or None if no message is held."""
+    for key, _ in tables.scan(EXPIRIES, limit=1):
+        if (row := tables.get(STATES, key[NUMBER.size :])) is not None:
+            return MessageState.of(row)
+    return None

@@ -5,8 +5,6 @@ An SPF pass does not exempt mail by default, because spam domains publish SPF re
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.greylist.dns.results"]
-
 from typing import Final
 
 from raftcluster.mail.greylist.dns.results import DnsResults

@@ -21,7 +21,7 @@ _PREFIX: Final = re.compile("^(?:smtp|mailto):")
 _NOT_IN_LOCAL_PART: Final = re.compile(r'[*\s"(),:;<>@\[\\\]]')
 """The wildcard, and the characters that a local part may have only in quotes (RFC 5322, 3.2.3)."""
 _QUOTED: Final = re.compile(r'"(?:[^"\\]|\\.)*"')
-_NOT_IN_DOMAIN: Final = re.compile(r"[^\w.\x80-\U0010ffff-]")
+_NOT_IN_DOMAIN: Final = re.compile(r"(?=[\x00-\x7f])[^\w.-]")
 _TYPOGRAPHY: Final = re.compile("[\xab\xb4\xbb\u2010-\u2027\u2039\u203a]")
 """Quotes, dashes and bullets that a word processor puts into or around an address."""
 _TYPED: Final = str.maketrans("\xb4\u2019\u2010\u2011\u2012\u2013\u2014", "''-----")

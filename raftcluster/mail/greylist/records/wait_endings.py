@@ -30,8 +30,6 @@ This is best effort: the queue is bounded and kept only in memory, and nothing i
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.greylist.dns.checks"]
-
 import time
 from collections import deque
 from collections.abc import Callable, Sequence

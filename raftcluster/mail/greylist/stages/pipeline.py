@@ -6,8 +6,6 @@ still abort. `start` submits the mails, and does not wait for their answers.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.greylist.dns.checks", "raftcluster.mail.greylist.dns.results"]
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -30,14 +30,21 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store
-from raftcluster.mail.quarantine.machine import EXPIRIES, NAME, STATES, HeldMessage, read_audit_entries, read_usage
+from raftcluster.mail.quarantine.machine import (
+    EXPIRIES,
+    NAME,
+    STATES,
+    HeldMessage,
+    MessageState,
+    read_audit_entries,
+    read_usage,
+)
 from raftcluster.mail.quarantine.search.index_file import IndexEntry, IndexFile, remove_index, to_lines
 from raftcluster.mail.quarantine.search.matching import Terms, recipient_spellings, sender_spellings
 from raftcluster.mail.quarantine.search.reading import (
     END,
     STATE_ROWS,
     ForwardStep,
-    MessageState,
     OpenMessage,
     SearchStep,
     read_beginning,

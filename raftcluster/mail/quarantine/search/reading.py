@@ -7,15 +7,13 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import BinaryIO, Final, NamedTuple
 
-from raftcluster import codec
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
-from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, header_end, read_headers
-from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, Content, HeldMessage, read_message
+from raftcluster.mail.quarantine.machine import ID_BYTES, NAME, STATES, Content, HeldMessage, MessageState, read_message
 from raftcluster.mail.quarantine.reasons import recorded_subject
 from raftcluster.mail.quarantine.rules import UnknownMessage
 from raftcluster.mail.text import cut, cut_middle
@@ -29,21 +27,6 @@ STATE_ROWS: Final = 1_000
 _RECORDS: Final = 100
 """Maximum number of records per read on the tick thread. A read ends earlier if it reaches `_RECORD_BYTES`."""
 _RECORD_BYTES: Final = MIB // 4
-
-
-class MessageState(NamedTuple):
-    """A row of the `states` table. Times are cluster time in milliseconds."""
-
-    captured: int
-    expires: int
-    delivered: int
-    size: int
-    """The size of the record in bytes."""
-
-    @classmethod
-    def of(cls, row: bytes) -> MessageState:
-        """Unpack a row."""
-        return cls(*codec.unpack(row))
 
 
 class SearchStep(NamedTuple):
@@ -92,14 +75,6 @@ def read_records(host: Host, ids: Sequence[bytes]) -> Iterator[tuple[bytes, Held
         records = host.query(NAME, partial(_read_records, ids[position : position + _RECORDS]))
         yield from records
         position += len(records)
-
-
-def read_next_to_expire(tables: ReadTables) -> MessageState | None:
-    """Return the state of the message that expires first, or None if no message is held."""
-    for key, _ in tables.scan(EXPIRIES, limit=1):
-        if (row := tables.get(STATES, key[NUMBER.size :])) is not None:
-            return MessageState.of(row)
-    return None
 
 
 def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes, bool]:

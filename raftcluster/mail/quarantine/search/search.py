@@ -16,7 +16,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
+from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage, MessageState
 from raftcluster.mail.quarantine.reasons import given_reason, is_kept_by_node, recorded_subject
 from raftcluster.mail.quarantine.results import FoundMessage, SearchPage
 from raftcluster.mail.quarantine.search.matching import Terms
@@ -24,7 +24,6 @@ from raftcluster.mail.quarantine.search.reading import (
     END,
     ForwardStep,
     Heading,
-    MessageState,
     OpenMessage,
     SearchStep,
     has_whole_header,
