@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from raftcluster.assembly.remote_node import RemoteNode, RemotePart
-from raftcluster.calls.node_client import ANSWER_SECONDS
+from raftcluster.calls.protocol import ANSWER_SECONDS
 from raftcluster.calls.remote_stream import RemoteIteration
 from raftcluster.calls.socket_clients import ControlClient
 

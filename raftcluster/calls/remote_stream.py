@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 
 from raftcluster.calls.call import SocketCall
 from raftcluster.calls.conversation import Disconnected, OutgoingCall
-from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient, wait_for_result
+from raftcluster.calls.node_client import NodeClient, wait_for_result
 from raftcluster.calls.node_connection import NodeConnection
-from raftcluster.calls.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
+from raftcluster.calls.protocol import ANSWER_SECONDS, CANCEL, ERROR, ITEM, MORE, VALUE
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits

@@ -9,8 +9,9 @@ from typing import Final, NoReturn
 from weakref import WeakSet, WeakValueDictionary
 
 from raftcluster.calls.access import choose_socket
-from raftcluster.calls.node_client import ANSWER_SECONDS, KnownCalls, WorkerBacklog
+from raftcluster.calls.node_client import KnownCalls, WorkerBacklog
 from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.protocol import ANSWER_SECONDS
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.socket_path import CONTROL, socket_at
 from raftcluster.errors import Unavailable

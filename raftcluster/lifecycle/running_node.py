@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient
+from raftcluster.calls.node_client import NodeClient
 from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.protocol import ANSWER_SECONDS
 from raftcluster.calls.socket_path import socket_at
 from raftcluster.codec import Value
 from raftcluster.internal.system.directory_owner import refuse_foreign_links

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.hosts.firewall.foreign_rules", "raftcluster.hosts.firewall.nft", "raftcluster.lifecycle.forming.inviter", "raftcluster.lifecycle.forming.roster", "raftcluster.lifecycle.inventory", "raftcluster.membership.joining.comparison"]
+__lazy_modules__ = [
+    "raftcluster.hosts.firewall.foreign_rules",
+    "raftcluster.hosts.firewall.nft",
+    "raftcluster.lifecycle.forming.inviter",
+    "raftcluster.lifecycle.forming.roster",
+    "raftcluster.lifecycle.inventory",
+    "raftcluster.membership.joining.comparison",
+]
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
