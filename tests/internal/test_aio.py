@@ -28,7 +28,6 @@ from tests.support.local_host import LocalHost, MemoryRows
 
 ITERATED = "gives what waits when it is iterated over; see its own twin, or asyncio.to_thread"
 SIGNALS = "does not wait"
-ENDS = "ends with its node, which has a twin"
 INNER = "is for other parts of the library"
 KEYWORDS = {"wait": "await_"}
 """The async versions whose regular name would be a Python keyword."""

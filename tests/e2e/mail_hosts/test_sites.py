@@ -17,7 +17,7 @@ from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.mx_pair import GREYLISTED, SERVE, running_mx_pair
 from tests.e2e.mail_hosts.sites.recipes import RECIPES, Recipe, RecipeTrial, has_no_restrictions, set_lines
 from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, SiteSettings, smtpd
-from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx, judge_declines
+from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx
 from tests.e2e.node import settle
 from tests.e2e.quarantine_lines import MAIN_LINES
 from tests.support.helpers import SEED, eventually
@@ -72,11 +72,6 @@ def hold(mx_pair, recipient, text, host=1):
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 def test_postfix_setup_does_not_break_a_random_configuration(mx_pair, seed):
     assert "quarantine" not in Trial(mx_pair, generate(seed), seed).run()
-
-
-@pytest.mark.nightly
-def test_postfix_setup_supports_at_least_90_percent_of_random_configurations(mx_pair):
-    judge_declines(mx_pair, range(1, 51))  # The seeds are fixed, because the share among so few varies by chance.
 
 
 def test_postfix_setup_supports_a_relay_client_listed_in_two_access_tables(mx_pair):

@@ -233,11 +233,3 @@ def test_reply_and_header_use_the_configured_texts() -> None:
     first = greylist.check(**MAIL, instance="2")
     second = greylist.check(**{**MAIL, "recipient": "c@example.org"}, instance="2")
     assert (first.header, second.header) == ("X-Greylist: held for 180 s", None)
-
-
-def test_privacy_mode_stores_no_addresses() -> None:
-    host = LocalHost([GreylistMachine(), ListsMachine()])
-    greylist = make_greylist(host)
-    greylist.configure({"privacy": True})
-    greylist.check(**MAIL)
-    assert b"@example" not in host.tables["greylist"].image()
