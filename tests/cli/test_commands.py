@@ -429,6 +429,17 @@ def test_invite_refuses_more_addresses_than_it_can_admit(run: Run, initialized_n
     assert [each["addresses"] for each in value(run("tokens", "--json"))] == [addresses[:16]]
 
 
+@pytest.mark.slow
+def test_rotation_that_does_not_advance_shows_its_step_once(
+    run: Run, initialized_node: LocalNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcluster.cli.certs.POLL_SECONDS", 0.01)
+    monkeypatch.setattr("raftcluster.cli.certs.WAIT_SECONDS", 0.3)
+    result = run("certs", "rotate")
+    assert result.exit_code == 20
+    assert result.stderr.splitlines().count("generation 2: requests 0/1, waiting for mx1") == 1
+
+
 def test_invite_asks_for_the_address_if_a_hostname_resolves_to_too_many_addresses(
     run: Run, initialized_node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

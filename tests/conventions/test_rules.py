@@ -35,6 +35,19 @@ def uses_default_encoding(node: ast.AST) -> bool:
     return False
 
 
+def has_stub_default(node: ast.ClassDef) -> bool:
+    """Return whether a parameter of the class's constructor defaults to a function that ignores or echoes its input."""
+    defaults: list[ast.expr | None] = []
+    for member in node.body:
+        match member:
+            case ast.AnnAssign(value=value):
+                defaults.append(value)
+            case ast.FunctionDef(name="__init__", args=parameters):
+                defaults += [*parameters.defaults, *parameters.kw_defaults]
+    bodies = [each.body for each in defaults if isinstance(each, ast.Lambda)]
+    return any(isinstance(body, ast.Constant | ast.Name) or ast.unparse(body) in ("()", "[]", "{}") for body in bodies)
+
+
 def test_unexported_public_classes_have_docstrings() -> None:
     """In a module with `__all__`, Ruff's D101 looks only at the classes that are listed there."""
     trees = [ast.parse(text) for text in checkout.sources(*checkout.LIBRARY).values() if "__all__" in text]
@@ -58,6 +71,14 @@ def test_library_names_the_encoding_of_each_text_file() -> None:
     sources = checkout.sources(*checkout.LIBRARY)
     calls = [(path, node) for path, text in sources.items() for node in ast.walk(ast.parse(text))]
     assert [f"{path}:{node.lineno}" for path, node in calls if uses_default_encoding(node)] == []
+
+
+@pytest.mark.slow
+def test_no_constructor_defaults_to_a_stub() -> None:
+    """A forgotten callback would silently do nothing. Only the defaults that the manual shows are exempt."""
+    trees = [ast.parse(text) for text in checkout.sources(*checkout.LIBRARY).values() if "lambda" in text]
+    classes = [node for tree in trees for node in tree.body if isinstance(node, ast.ClassDef)]
+    assert {node.name for node in classes if has_stub_default(node)} == {"Wanted", "Way"}
 
 
 @pytest.mark.slow
