@@ -371,7 +371,7 @@ class LoopThread:
 class Mailbox:
     """Passes items from any thread to an event loop, waking the loop only once for all items that have accumulated."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., object]) -> None:
         """Create a mailbox for `loop`, which calls `deliver(*item)` for each item."""
         self.loop = loop
         self._deliver = deliver
@@ -401,7 +401,7 @@ class FlushingMailbox(Mailbox):
     """A mailbox that calls `flush` whenever it has been emptied, so that a batch of items shares one write."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], flush: Callable[[], None]
+        self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., object], flush: Callable[[], None]
     ) -> None:
         super().__init__(loop, deliver)
         self._flush = flush
