@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import Context
-from functools import wraps
+from functools import partial, wraps
 from operator import methodcaller
 from typing import Any, Concatenate, Final, NamedTuple, Protocol, Self, runtime_checkable
 from weakref import WeakKeyDictionary
@@ -51,31 +51,32 @@ def to_async[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concat
     has_deadline = "deadline" in defaults or "consistency" in defaults
     steps = steps_of(call)
 
+    # Defined outside `awaited`, because the garbage collector scans all that a waiting task holds.
+    def shorten_deadline(named: dict[str, Any], deadline: float, left: float) -> None:
+        if "deadline" in defaults and left < deadline - _NOTICEABLE_SECONDS:
+            named["deadline"] = left
+
+    def run(
+        arguments: tuple[Any, ...], named: dict[str, Any], call_id: bytes | None, deadline: float, left: float
+    ) -> T:
+        shorten_deadline(named, deadline, left)
+        with ids_within(call_id, "twin") if call_id else nullcontext():
+            return call(*arguments, **named)
+
     @wraps(call)
     async def awaited(self: S, /, *arguments: P.args, **named: P.kwargs) -> T:
         refuse_waiting()  # Check here: the call's thread would not know that a command or read is waiting.
         # The id is drawn here, because the thread may outlive the task's `once` block.
         call_id = method_id(call, arguments, named) if is_drawing(call) else None
-        given = {**defaults, **named}
-        deadline = given.get("deadline")
+        deadline = named.get("deadline", defaults.get("deadline"))
         if not isinstance(deadline, int | float) or math.isnan(deadline):
             deadline = limits.CALL_SECONDS if has_deadline else math.inf
-
-        def shorten_deadline(left: float) -> None:
-            if "deadline" in defaults and left < deadline - _NOTICEABLE_SECONDS:
-                named["deadline"] = left
-
-        def run(left: float) -> T:
-            shorten_deadline(left)
-            with ids_within(call_id, "twin") if call_id else nullcontext():
-                return call(self, *arguments, **named)
-
-        kind = id(self), call, given.get("consistency") == "local"
+        kind = id(self), call, named.get("consistency", defaults.get("consistency")) == "local"
         left = deadline
         if steps is not None and are_small((*arguments, *named.values())):
             slots = _write_slots.of_kind(kind)
             left = await slots.acquire(deadline)
-            shorten_deadline(left)
+            shorten_deadline(named, deadline, left)
             try:
                 with ids_within(call_id, call.__name__) if call_id else nullcontext():
                     result: T = await steps(self, *arguments, **named)
@@ -86,7 +87,7 @@ def to_async[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concat
             else:
                 slots.release(None)
                 return result
-        return await in_thread_within(kind, left, run)
+        return await in_thread_within(kind, left, partial(run, (self, *arguments), named, call_id, deadline))
 
     awaited.__name__ = f"a{call.__name__}"
     awaited.__doc__ = f"The asyncio version of `{call.__name__}`."
