@@ -25,10 +25,11 @@ from raftcluster.machine import ReadTables
 
 Steps = Callable[..., Coroutine[Any, Any, Any]]
 
-WRITES_AT_ONCE: Final = 64
+WRITES_AT_ONCE: Final = 192
 """Maximum number of concurrent stepwise calls of one kind in an event loop, or on one of the node's sockets.
 
-That many make the cost of a commit small. Far more would make one log entry hold up the other calls.
+They usually travel as two or three log entries, each large enough to make its commit cheap. Far more would make one
+entry hold up the other calls.
 """
 SMALL_ITEMS: Final = 64
 SMALL_LENGTH: Final = 8 * limits.KIB
