@@ -15,7 +15,6 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Hashable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -25,7 +24,6 @@ CALLS_AT_ONCE: Final = 24
 """Maximum number of concurrent calls of each kind per event loop."""
 
 
-@dataclass(slots=True)
 class _Waiter:
     """A call that waits for a slot.
 
@@ -33,10 +31,15 @@ class _Waiter:
     each call, and collecting those would cost a third of a small write.
     """
 
-    turn: asyncio.Future[bool]
-    began: float
-    deadline: float
-    timer: asyncio.TimerHandle = field(init=False)
+    # A dataclass would look up `asyncio` for its annotations, and so import it.
+    __slots__ = ("began", "deadline", "timer", "turn")
+
+    timer: asyncio.TimerHandle
+
+    def __init__(self, turn: asyncio.Future[bool], began: float, deadline: float) -> None:
+        self.turn = turn
+        self.began = began
+        self.deadline = deadline
 
 
 class SlotQueue:
