@@ -167,6 +167,13 @@ class TickHost(Host, Protocol):
 class BuiltInHost(TickHost, Protocol):
     """The `TickHost` of the library's own extensions. Not public."""
 
+    def call_after_turn(self, work: Callable[[], None]) -> None:
+        """Run `work` on the tick thread when it next finishes a turn, in which it sends messages and applies entries.
+
+        This does not wake that thread. If it exits, `work` runs then, unless it has exited already. An exception from
+        `work` stops the node.
+        """
+
     def is_up_to_date(self) -> bool:
         """Return True if this node has a leader, and has applied every entry that it knows to be committed.
 

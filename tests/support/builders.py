@@ -54,6 +54,9 @@ class HealthyTickHost:
     def call_soon(self, work: Callable[[], None]) -> None:
         work()
 
+    def call_after_turn(self, work: Callable[[], None]) -> None:
+        work()
+
     def outage(self) -> Outage | None:
         return None
 

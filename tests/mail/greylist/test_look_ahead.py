@@ -12,6 +12,7 @@ from typing import Any
 import dns.rcode
 import pytest
 
+from raftcluster import testing
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.dns import resolver, service
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
@@ -37,7 +38,7 @@ POOL = "ip4:192.0.2.0/24 ip4:198.51.100.0/24 -all"
 class Site:
     """A greylist with a name server of its own, whose commits a test can draw out."""
 
-    def __init__(self, stack: ExitStack, *, is_up_to_date: bool) -> None:
+    def __init__(self, stack: ExitStack, *, is_up_to_date: bool, **methods: Callable[..., Any]) -> None:
         self.server = stack.enter_context(NameServer())
         self.host = LocalHost([GreylistMachine(), ListsMachine()])
         self.during_commit: Callable[[], object] = lambda: None
@@ -50,7 +51,8 @@ class Site:
 
         self.host.propose = propose_slowly  # type: ignore[method-assign]
         nameservers = Nameservers.of(self.server.address)
-        greylist = make_greylist(self.host, MemoryRows(), nameservers=nameservers, is_up_to_date=lambda: is_up_to_date)
+        methods["is_up_to_date"] = lambda: is_up_to_date
+        greylist = make_greylist(self.host, MemoryRows(), nameservers=nameservers, **methods)
         self.greylist = stack.enter_context(closing_part(greylist))
         backend_of(greylist)._log = self
         self.lookups = backend_of(greylist).dns.lookups
@@ -151,6 +153,16 @@ def test_only_a_node_that_is_up_to_date_asks_during_the_commit(stack: ExitStack,
     assert site.queries() == {"shop.example": 1}
 
 
+def test_check_that_is_answered_within_the_turn_is_not_looked_up_again(stack: ExitStack) -> None:
+    after_turn: list[Callable[[], None]] = []
+    site = Site(stack, is_up_to_date=True, call_after_turn=after_turn.append)
+    site.server.spf("shop.example", "-all", ttl=0)
+    assert site.check(deadline=60) == "new"
+    [look_ahead] = after_turn
+    look_ahead()
+    assert site.queries() == {"shop.example": 1}
+
+
 def test_wait_that_ends_during_the_commit_causes_no_query(site: Site) -> None:
     assert site.check() == "new"
     site.host.now += DELAY - 1
@@ -213,3 +225,22 @@ def test_node_is_up_to_date_only_with_a_leader_and_all_commits_applied(tmp_path:
         assert not is_up_to_date(unapplied=1)
         leader.close()
         eventually(lambda: not is_up_to_date())
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_real_node_looks_ahead_after_its_turn(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    server = stack.enter_context(NameServer())
+    server.absent_ttl = 0
+    node = stack.enter_context(testing.Cluster(1, nameservers=server.address))[0]
+    lookups = backend_of(node.greylist).dns.lookups
+    look_ahead, begun, domains = lookups.look_ahead, [], []
+    monkeypatch.setattr(lookups, "look_ahead", lambda question: begun.append(question) or look_ahead(question))
+
+    def has_looked_ahead() -> bool:
+        domains.append(f"{len(domains)}.example")
+        assert node.greylist.check(**MAIL | {"sender": f"a@{domains[-1]}"}, deadline=60).reason == "new"
+        return bool(begun)
+
+    eventually(has_looked_ahead)
+    assert server.asked == domains

@@ -49,9 +49,11 @@ class MailBatch:
     end: float = 0.0
     """The `time.monotonic()` value at which the deadline expires."""
 
-    # Filled in during stage 3, before the cluster decides.
+    # Filled in during stage 3.
     lookups: Sequence[Lookup | None] = ()
     """For each mail, the DNS lookup that `look_ahead` has begun for it. Empty if it has begun none."""
+    has_results: bool = False
+    """Whether the cluster has answered or failed, so that it is too late to look ahead."""
 
     def part(self, ats: Sequence[int]) -> MailBatch:
         """Return a batch of the mails at these ascending indexes. This batch must already be packed."""

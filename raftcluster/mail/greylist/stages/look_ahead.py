@@ -12,7 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from raftcluster.errors import RaftclusterError
 from raftcluster.extension import BuiltInHost
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.dns.checks import DnsChecks
@@ -45,12 +44,12 @@ class LookAhead:
         if len(batch.mails) > LOOK_AHEAD_MAILS:
             return
         if ats := [at for at, each in enumerate(batch.findings) if each.is_spf_open and not each.is_repetition]:
-            with suppress(RaftclusterError):  # The node has stopped, and the submission fails likewise.
-                self._host.call_soon(partial(self._begin, batch, ats))
+            # By the end of a turn, the commands have been sent, and the entries that came with them are applied.
+            self._host.call_after_turn(partial(self._begin, batch, ats))
 
     def _begin(self, batch: MailBatch, ats: Sequence[int]) -> None:
         """Begin the lookups for those of the mails at `ats` that will be deferred. Runs on the tick thread."""
-        if not self._host.is_up_to_date():
+        if batch.has_results or not self._host.is_up_to_date():
             return
         # An exception would stop the node. The check meets the same one, such as a damaged record, and reports it.
         with suppress(Exception):

@@ -167,6 +167,7 @@ class Decider:
 
     def _on_results(self, batch: MailBatch, on_decided: OnDecided, results: list[Value], errors: Errors) -> None:
         """Process the cluster's results. Runs on the tick thread, where a read does not block."""
+        batch.has_results = True
         verdicts = self.verdicts.of_results(batch, results)
         if any(verdicts):
             self._settings.confirm(batch.current)
