@@ -384,6 +384,11 @@ class Mailbox:
         self._items.append(item)
         self._bell.ring()
 
+    def put_later(self, schedule: Callable[[Callable[[], None]], None], *item: Any) -> None:
+        """Like `put`, but `schedule` decides when the loop is woken. An earlier `drain` delivers the item, too."""
+        self._items.append(item)
+        schedule(self._bell.ring)
+
     def _wake(self) -> None:
         try:
             self.loop.call_soon_threadsafe(self.drain, context=Context())  # Items are outside the caller's `once`.

@@ -12,7 +12,7 @@ __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, Literal
@@ -64,6 +64,10 @@ class Checker(ABC):
         """Return the monotonic time until which an answer may come later than that, because the node restarts."""
         return 0.0
 
+    def after_answers(self, work: Callable[[], None]) -> None:
+        """Run `work` once the calling thread has given the other answers that it has at hand."""
+        work()
+
     @abstractmethod
     def overdue(self, mail: Mail) -> Verdict:
         """Return the verdict of a mail that has no answer by then. Never blocks."""
@@ -114,7 +118,13 @@ class Checker(ABC):
     def group_steps(self) -> GroupSteps:
         """Return the steps with which `LoopChecks` checks a group of `acheck` calls."""
         return GroupSteps(
-            self._submit_group, self.may_block, self.answer_seconds, self.overdue, self.record, self.postponed_until
+            self._submit_group,
+            self.may_block,
+            self.answer_seconds,
+            self.overdue,
+            self.record,
+            self.postponed_until,
+            self.after_answers,
         )
 
     def _submit_group(self, on_answers: OnAnswers, mails: list[Mail], deadline: float) -> None:

@@ -9,10 +9,14 @@ from contextlib import closing
 import pytest
 
 from raftcluster import Mail, OutcomeUnknown, Rejected, Worker, WorkerServer
+from raftcluster.mail.greylist.lists.machine import ListsMachine
+from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.stages.loop_checks import GROUP_MAILS
+from tests.support.builders import make_greylist
 from tests.support.held_node import HeldNode
 from tests.support.helpers import eventually
-from tests.support.parts import backend_of
+from tests.support.local_host import LocalHost
+from tests.support.parts import backend_of, closing_part
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -100,3 +104,11 @@ def test_blocking_calls_follow_a_submitted_list_only_until_it_is_answered(node, 
     assert connection._submitted
     node.resume()
     eventually(lambda: not connection._submitted)
+
+
+def test_answer_arrives_even_if_the_tick_thread_never_finishes_its_turn():
+    after_turn = []
+    host = LocalHost([GreylistMachine(), ListsMachine()])
+    with closing_part(make_greylist(host, is_tick_thread=lambda: True, call_after_turn=after_turn.append)) as greylist:
+        verdict = asyncio.run(asyncio.wait_for(greylist.acheck(**mail(0)), PATIENT))
+    assert (verdict.reason, verdict.degraded, len(after_turn)) == ("new", False, 1)

@@ -43,6 +43,8 @@ class GroupSteps(NamedTuple):
     """Logs and counts the final answers."""
     postponed_until: Callable[[], float]
     """Returns the `time.monotonic` value before which no group is overdue."""
+    after_answers: Callable[[Callable[[], None]], None]
+    """Runs work once the calling thread has given the other answers that it has at hand."""
 
 
 class _Group:
@@ -73,7 +75,8 @@ class _Group:
             try:
                 self.steps.record(mails, answers)
             finally:
-                self._mailbox.put(self, indexes, answers)
+                # A loop that woke at once would keep the GIL from this thread, and its tasks would call again in parts.
+                self._mailbox.put_later(self.steps.after_answers, self, indexes, answers)
 
 
 class LoopChecks:
@@ -160,11 +163,15 @@ class LoopChecks:
             else:
                 future.set_exception(answer)
 
+    def _on_timer(self) -> None:
+        self._mailbox.drain()  # The thread that has put an answer may hang before it wakes the loop.
+        self._watch()
+
     def _watch(self) -> None:
         now = time.monotonic()
         self._is_watching = bool(self._ends)
         if self._is_watching:
-            self.loop.call_later(WATCH_SECONDS, self._watch, context=Context())
+            self.loop.call_later(WATCH_SECONDS, self._on_timer, context=Context())
         for group in [each for each, end in self._ends.items() if end < now and each.steps.postponed_until() < now]:
             del self._ends[group]
             unanswered = group.unanswered.copy()
