@@ -154,7 +154,10 @@ def test_commands_suggest_the_app_option_when_it_is_missing(folder: Path) -> Non
 
         b.kill()
         c.kill()
-        assert "--app MODULE:NAME" in eventually(lambda: first.status()["alarms"].get("no-quorum"))
+        eventually(lambda: "no-quorum" in first.status()["alarms"])
+        alternatives = first.status()["next_step"]["alternatives"]
+        advised = [each["command"] for alternative in alternatives for each in alternative["commands"]]
+        assert any(" recover " in line and "--app MODULE:NAME" in line for line in advised), advised
         a.kill()
         needs_the_option("-C a recover --preview")
         assert f"rejoin --invited ADDRESS {APP}" in needs_the_option("-C a recover --confirm shop")

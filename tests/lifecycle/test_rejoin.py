@@ -227,7 +227,7 @@ def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monkey
         monkeypatch.setattr(join_protocol, "PROGRESS_INTERVAL", 2.0)
         error = refusal(cluster.path(1), Unavailable)
         assert error.code == "no-quorum"
-        assert error.remedy.startswith("start a majority of the other members")
+        assert "on mx2: start the node" in error.remedy
         cluster.stop(0)
         with pytest.raises(Unavailable, match="when a majority of the other members is running"):
             raftcluster.rejoin(cluster.path(1))
