@@ -33,10 +33,10 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _plan(site: Site, options: argparse.Namespace) -> dict[str, list[str]]:
-    """Return the names to time in each way. They include those that the chosen ones are compared with."""
+def _plan(site: Site, options: argparse.Namespace) -> list[tuple[str, list[str]]]:
+    """Return the ways in turn, each with its names: the chosen ones, and those that they are compared with."""
     with site.running(is_embedded=True):
-        calls = cases.public_calls(site.handle)
+        calls = [*cases.public_calls(site.handle), cases.LARGE_READ]
         awaited = [path for path in calls if path in cases.SMALL_WRITES and site.method(path, "a")]
     names = {"node": calls, "worker": calls, "cli": cases.public_commands(), "tasks": awaited, "worker-tasks": awaited}
     chosen = {
@@ -46,11 +46,15 @@ def _plan(site: Site, options: argparse.Namespace) -> dict[str, list[str]]:
         if any(fnmatchcase(name, pattern) for pattern in options.patterns)
     }
     chosen |= {report.reference(*each) for each in chosen}
-    # Imports come last, because they make the usual site larger.
-    return {
-        way: sorted((name for name in names[way] if (way, name) in chosen), key=cases.TRIPLETS_OF.__contains__)
+    # Imports end their way, because they make the usual site larger. The large value ends the run, because every
+    # listing of the configuration would include it.
+    large = [(way, [cases.LARGE_READ]) for way in WAYS if (way, cases.LARGE_READ) in chosen]
+    chosen -= {(way, cases.LARGE_READ) for way in WAYS}
+    turns = [
+        (way, sorted((name for name in names[way] if (way, name) in chosen), key=cases.TRIPLETS_OF.__contains__))
         for way in WAYS
-    }
+    ]
+    return [turn for turn in turns if turn[1]] + large
 
 
 def _time(site: Site, way: str, name: str, seconds: float) -> timing.Timing:
@@ -97,13 +101,13 @@ def main() -> int:
             return site
 
         sites = [formed(USUAL)]
-        plan = {way: names for way, names in _plan(sites[0], options).items() if names}
+        plan = _plan(sites[0], options)
         if not plan:
             parser.error("no call or command matches")
-        if not options.usual and not all(way.endswith("tasks") for way in plan):
+        if not options.usual and not all(way.endswith("tasks") for way, _ in plan):
             sites.append(formed(LARGE))
         print(f"{'Way':13}{'Call':32}{'Usual size':>12}{'Ten times':>26}")
-        for way, names in plan.items():
+        for way, names in plan:
             failures += _measure(sites[:1] if way.endswith("tasks") else sites, way, names, options.seconds, timings)
     print("", report.summary(timings), *failures, f"Seed {options.seed}.", sep="\n")
     return 1 if failures else 0

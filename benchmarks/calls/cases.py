@@ -26,6 +26,8 @@ Arguments = dict[str, Any]
 Case = Callable[[Site], Arguments]
 
 IMPORTED_TRIPLETS: Final = 5_000
+LARGE_READ: Final = "config.get (20,000 items)"
+"""A second case of a call. Its name begins with the call's path."""
 
 
 def _triplet(mail: Any) -> Arguments:
@@ -38,6 +40,12 @@ def _known_triplet(site: Site) -> Arguments:
 
 def _key(site: Site) -> Arguments:
     return {"key": site.random.choice(site.keys)}
+
+
+def _large_key(site: Site) -> Arguments:
+    if not site.admin.config.keys("large"):
+        site.admin.config.set("large", [site.address() for _ in range(20_000)])
+    return {"key": "large"}
 
 
 def _row(site: Site) -> Arguments:
@@ -151,6 +159,7 @@ READS: Final[dict[str, Case]] = {
     "config.at": lambda site: {"revision": site.admin.config.revision()},
     "config.diff": lambda site: {"first": site.admin.config.revision() - 1},
     **dict.fromkeys(["config.effective", "config.entry", "config.get", "config.history"], _key),
+    LARGE_READ: _large_key,
     "config.load": lambda site: {"prefix": "limits", "model": Limits},
     "config.register": lambda site: {"prefix": "limits", "model": Limits},
     "config.revision_at": lambda site: {"moment": time.time()},
@@ -247,7 +256,8 @@ TRIPLETS_OF: Final = {
 }
 """The number of triplets that one call adds."""
 
-CALLS: Final = READS | SMALL_WRITES | OTHER_CHANGES | IMPORTS
+CHANGES: Final = SMALL_WRITES | OTHER_CHANGES | IMPORTS
+CALLS: Final = READS | CHANGES
 
 Words = Callable[[Site], list[Any]]
 

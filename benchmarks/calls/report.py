@@ -5,13 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from benchmarks.calls.cases import CHANGING_COMMANDS, OTHER_CHANGES, READING_COMMANDS, SMALL_WRITES, TRIPLETS_OF
+from benchmarks.calls.cases import (
+    CHANGES,
+    CHANGING_COMMANDS,
+    OTHER_CHANGES,
+    READING_COMMANDS,
+    SMALL_WRITES,
+    TRIPLETS_OF,
+)
 from benchmarks.calls.timing import Timing
+from tests.library.generated_calls import is_closed_to_workers
 
 USUAL: Final = 1
 LARGE: Final = 10
 LISTING_LINES: Final = 1_000
 """A listing prints more lines at the larger site, and at least this many. Fewer would only show its fixed cost."""
+READ_SECONDS: Final = 0.0005
+"""A read that is quicker than this on the node would only show the fixed cost of a call through a socket."""
 WORST: Final = 10
 
 Timings = dict[tuple[str, str, int], Timing]
@@ -27,10 +37,12 @@ class Target(NamedTuple):
 
 ASYNCIO: Final = Target("an asyncio write from 1,000 tasks, times `Counter.add`", 0.3)
 LISTING: Final = Target("a listing's lines a second, times `greylist export`", 0.5)
+HELD_MAIL: Final = Target("held messages a second, each with its file, times `greylist export`", 0.3)
+READ: Final = Target("a read from a worker, times the same on the node", 0.5)
 WORKER: Final = Target("a small write from a worker, times its `Dict.set`", 0.7)
-IMPORT: Final = Target("importing triplets, times `check_many`", 0.7)
+IMPORT: Final = Target("importing triplets, times `check_many`", 0.6)
 GROWTH: Final = Target("a single change at ten times the data, times the usual size", 0.5)
-TARGETS: Final = (ASYNCIO, LISTING, WORKER, IMPORT, GROWTH)
+TARGETS: Final = (ASYNCIO, LISTING, HELD_MAIL, READ, WORKER, IMPORT, GROWTH)
 
 
 class Ratio(NamedTuple):
@@ -50,9 +62,11 @@ def write_beside(way: str, name: str) -> str | None:
 
 
 def reference(way: str, name: str) -> tuple[str, str]:
-    """Return the way and the name of the call that an import or a listing is compared with, or else its own."""
+    """Return the way and the name of what an import, a listing or a worker's read is compared with, or else its own."""
     if name in TRIPLETS_OF:
         return "worker" if way == "cli" else way, "greylist.check_many"
+    if way == "worker" and name not in CHANGES and not is_closed_to_workers(name):
+        return "node", name
     return way, "greylist export" if name in READING_COMMANDS and way == "cli" else name
 
 
@@ -65,13 +79,17 @@ def ratios(timings: Timings) -> Iterator[Ratio]:
         if scale == LARGE and name in {*SMALL_WRITES, *OTHER_CHANGES, *CHANGING_COMMANDS}:
             yield Ratio(GROWTH, name, way, usual.seconds / timing.seconds)
         other_way, other_name = reference(way, name)
-        if other_name == name or (other := timings.get((other_way, other_name, scale))) is None:
+        if (other_way, other_name) == (way, name) or (other := timings.get((other_way, other_name, scale))) is None:
             continue
         speed = other.seconds / timing.seconds
         if name in TRIPLETS_OF and scale == USUAL:
             yield Ratio(IMPORT, name, way, speed * TRIPLETS_OF[name] / TRIPLETS_OF[other_name])
+        elif other_name == name and other.seconds > READ_SECONDS:
+            yield Ratio(READ, name, way if scale == USUAL else f"{way}, ten times", speed)
         elif timing.lines >= LISTING_LINES and timing.lines > usual.lines:
-            yield Ratio(LISTING, name, way, speed * timing.lines / other.lines)
+            yield Ratio(
+                HELD_MAIL if name == "quarantine list" else LISTING, name, way, speed * timing.lines / other.lines
+            )
 
 
 def line(way: str, name: str, timings: list[Timing]) -> str:

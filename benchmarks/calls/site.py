@@ -124,6 +124,7 @@ class Site:
 
     def method(self, path: str, prefix: str = "") -> Any:
         """Return the method with this path. With the prefix "a", return its asyncio version, or None."""
+        path = path.partition(" ")[0]  # What follows names one of several cases.
         return getattr(self.owner(path), prefix + path.rpartition(".")[2], None)
 
     # ---- random inputs

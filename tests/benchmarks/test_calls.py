@@ -27,7 +27,7 @@ def test_every_call_and_command_has_a_case_or_a_reason():
             kind, name = path.split(".")
             methods[path] = getattr(OBJECTS[kind](node), name)
         assert [path for path in cases.public_calls(node) if cases.case_of(path, methods[path]) is None] == []
-    assert cases.CALLS.keys() <= methods.keys()
+    assert cases.CALLS.keys() - {cases.LARGE_READ} <= methods.keys()
     assert set(cases.public_commands()) == cases.COMMANDS.keys()
 
 
@@ -42,6 +42,15 @@ def test_ratios_compare_each_call_with_its_reference():
         ("cli", "greylist list", 10): Timing(4, lines=2000),
         ("cli", "greylist export", 1): Timing(1, lines=400),
         ("cli", "greylist list", 1): Timing(1, lines=200),
+        ("cli", "quarantine list", 1): Timing(1, lines=100),
+        ("cli", "quarantine list", 10): Timing(1, lines=1000),
+        ("node", "config.log", 1): Timing(report.READ_SECONDS / 2),
+        ("worker", "config.log", 1): Timing(1),
+        ("node", "config.log", 10): Timing(2),
+        ("worker", "config.log", 10): Timing(5),
+        ("node", "config.set", 1): Timing(1),
+        ("node", "audit", 1): Timing(1),
+        ("worker", "audit", 1): Timing(2),
         ("cli", "web dashboard", 1): Timing(1, lines=2000),
         ("cli", "web dashboard", 10): Timing(1, lines=2000),
     }
@@ -52,6 +61,8 @@ def test_ratios_compare_each_call_with_its_reference():
             (report.GROWTH, "config.set"): 0.1,
             (report.IMPORT, "greylist import"): 0.2,
             (report.LISTING, "greylist list"): 0.125,
+            (report.HELD_MAIL, "quarantine list"): 0.25,
+            (report.READ, "config.log"): 0.4,
         }
     )
 
