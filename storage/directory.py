@@ -448,14 +448,14 @@ def files_below(folder: Path) -> list[Path]:
     return sorted(files)
 
 
-def open_file(file: str | os.PathLike[str]) -> BinaryIO:
-    """Open a regular file for reading.
+def open_file(file: str | os.PathLike[str], buffering: int = -1) -> BinaryIO:
+    """Open a regular file for reading. `buffering` is that of `open`.
 
     Raises `OSError` on failure, or for any other kind of file, such as a pipe, on which a read would block.
     """
     descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-    opened = open(descriptor, "rb")  # noqa: SIM115 - The caller closes it.
-    found = os.fstat(opened.fileno())
+    opened = open(descriptor, "rb", buffering)  # noqa: SIM115 - The caller closes it.
+    found = os.fstat(descriptor)
     if stat.S_ISREG(found.st_mode) and may_read(descriptor):
         return opened
     opened.close()

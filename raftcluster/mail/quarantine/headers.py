@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from encodings.aliases import aliases
+from functools import cache
 from itertools import groupby
 from typing import Final
 
@@ -21,7 +22,7 @@ QUARANTINE_HEADER_BYTES: Final = 64 * KIB
 """Maximum number of header bytes that are decoded, so that the result fits in a frame."""
 
 
-_FIELD: Final = re.compile(rb"^([!-9;-~]+)[ \t]*:(.*)", re.MULTILINE)
+_ANY_NAME: Final = rb"[!-9;-~]+"
 _FOLD: Final = re.compile(rb"\r?\n[ \t]+")
 _WORD: Final = re.compile(r"=\?([^?\s]{1,40})\?([BbQq])\?([ ->@-~\udc80-\udcff]{0,4000})\?=")
 """Matches an encoded word. Some clients leave raw bytes in it, which appear here as escaped surrogates."""
@@ -69,9 +70,16 @@ def read_headers(message: bytes, *names: str) -> list[tuple[str, str]]:
     """
     beginning = message[:QUARANTINE_HEADER_BYTES]
     header = _FOLD.sub(b" ", beginning[: header_end(beginning)])
-    label = found[1].decode() if (found := _CHARSET.search(header)) else ""
-    fields = ((name.decode(), value) for name, value in _FIELD.findall(header))
-    return [(name, _text(value.strip(), label)) for name, value in fields if not names or name.lower() in names]
+    charset = None if header.isascii() else _CHARSET.search(header)  # Only raw bytes are read in it.
+    label = charset[1].decode() if charset else ""
+    return [(name.decode(), _text(value.strip(), label)) for name, value in _fields(names).findall(b"\n" + header)]
+
+
+@cache
+def _fields(names: tuple[str, ...]) -> re.Pattern[bytes]:
+    """Return the pattern of the fields with these names, or of all. A literal line feed is found faster than `^`."""
+    name = b"|".join(re.escape(each.encode()) for each in names) or _ANY_NAME
+    return re.compile(rb"\n(%b)[ \t]*:(.*)" % name, re.IGNORECASE)
 
 
 def header_end(message: bytes) -> int:

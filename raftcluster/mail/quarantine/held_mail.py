@@ -14,6 +14,7 @@ import smtplib
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -106,7 +107,8 @@ class HeldMail:
         delivery = PostfixDelivery(self._connect)
         self.handing_back = HandingBack(context.links, context.local, self._other_members, delivery)
         quarantine.attach([KEY], self.copies.open, delivery, self)
-        self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), self.store.open)
+        open_unbuffered = partial(self.store.open, buffering=0)  # A search reads from each file only once.
+        self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), open_unbuffered)
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
         self.uploads = Uploads(folder, self.receiver.job)

@@ -123,9 +123,10 @@ class MessageStore:
         with self._files_lock:
             return self._files.checksums()
 
-    def open(self, message_id: str) -> BinaryIO:
+    def open(self, message_id: str, buffering: int = -1) -> BinaryIO:
         """Open a message for reading. Raises `OSError`, or `Rejected` if `message_id` is not an id."""
-        return open_file(self._path(message_id))
+        # A listing opens every file, and a `Path` would add half to the cost of that.
+        return open_file(f"{self.folder}/{_file_name(message_id)}", buffering)
 
     def check_room(self, growth: int) -> None:
         """Raise `QuarantineFull` unless `growth` more bytes fit in the store and on its disk. May raise `OSError`."""
@@ -257,13 +258,17 @@ class MessageStore:
                 self._files.add(message_id, size)
 
     def _path(self, message_id: str) -> Path:
-        if not is_file_name(message_id):
-            raise Rejected(
-                f"the message is kept by an embedding program, as {message_id!a:.80}",
-                subject="reference",
-                remedy="use a node of that program",
-            )
-        return self.folder / message_id
+        return self.folder / _file_name(message_id)
+
+
+def _file_name(message_id: str) -> str:
+    if not is_file_name(message_id):
+        raise Rejected(
+            f"the message is kept by an embedding program, as {message_id!a:.80}",
+            subject="reference",
+            remedy="use a node of that program",
+        )
+    return message_id
 
 
 def is_file_name(reference: object) -> bool:

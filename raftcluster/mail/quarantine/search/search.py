@@ -131,8 +131,8 @@ class Search:
     def _consider(self, message: HeldMessage) -> None:
         content = message.content
         envelope = message.envelope
-        if not self._recipient_terms.found_recipients(envelope, "", ""):  # No need to read the header.
-            return
+        if self._terms.recipient and not self._recipient_terms.found_recipients(envelope, "", ""):
+            return  # No need to read the header.
         beginning = read_beginning(self._open, content)
         heading = read_heading(beginning, content)
         numbers = self._terms.found_recipients(envelope, heading.from_header, heading.subject)
@@ -141,7 +141,7 @@ class Search:
             return
         found = _described(message, envelope, beginning, heading, numbers)
         self._found.append(found)
-        self._size += len(codec.pack(list(found)))
+        self._size += len(codec.pack(found))
 
     def _could_match(self, message: HeldMessage) -> bool:
         """Return whether a message with an unreadable header might match the search if the header were available."""
@@ -166,14 +166,9 @@ def _described(
     verdict = FilterVerdict("", malware=False) if beginning is None else read_verdict(beginning)
     is_known = verdict.malware or (beginning is not None and has_whole_header(beginning, content))
     summary = summary_of(message, envelope, envelope.recipients[numbers[0] - 1])
-    return FoundMessage(
-        *summary,
-        numbers=numbers,
-        from_header=heading.from_header,
-        subject=heading.subject,
-        why=verdict.why or given_reason(content),
-        malware=verdict.malware if is_known else None,
-    )
+    why = verdict.why or given_reason(content)
+    malware = verdict.malware if is_known else None
+    return FoundMessage(*summary, numbers, heading.from_header, heading.subject, why, malware)
 
 
 def _read_span(tables: ReadTables, now: int) -> list[bytes]:
