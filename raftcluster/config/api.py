@@ -68,7 +68,6 @@ from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, to_async
-from raftcluster.machine import ReadTables
 
 
 @plain_arguments()
@@ -364,13 +363,8 @@ class Config(ConfigInterface):
     def effective(
         self, key: str, node: str | None = None, *, consistency: Consistency = "local"
     ) -> ConfigVersion | None:
-        check_key(key)
-        own = override(self._host.name if node is None else node, key)
-
-        def read(tables: ReadTables, now: int) -> ConfigVersion | None:
-            return read_entry(tables, own) or read_entry(tables, key)
-
-        return self._host.query(NAME, read, consistency=consistency)
+        found = self._backend.read_effective(key, node, consistency)
+        return None if found is None else found.unpack()
 
     aeffective = to_async(effective)
 

@@ -13,7 +13,15 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.config import history
 from raftcluster.config.local_keys import LocalRows, LocalValues
-from raftcluster.config.machine import NAME, ChangePage, read_changes, read_keys, read_revision
+from raftcluster.config.machine import (
+    NAME,
+    ChangePage,
+    PackedVersion,
+    read_changes,
+    read_first,
+    read_keys,
+    read_revision,
+)
 from raftcluster.config.prefix_copy import CopyPosition, Update, read_update
 from raftcluster.config.reconciler import REPORT_SECONDS, ConfigReconciler, report
 from raftcluster.config.registration import register_schema
@@ -21,9 +29,11 @@ from raftcluster.config.results import ConfigVersion, Difference
 from raftcluster.config.rules import (
     KeyFilter,
     any_key,
+    check_key,
     check_prefix,
     check_revision,
     is_local,
+    override,
     shared_key,
     split_position,
 )
@@ -84,6 +94,12 @@ class ConfigBackend:
     def register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
         """Register the schema of the settings below `prefix`. See `registration`."""
         return register_schema(self.host, prefix, document, version, deadline)
+
+    def read_effective(self, key: str, node: str | None, consistency: Consistency) -> PackedVersion | None:
+        """Return the result of `Config.effective`, still packed."""
+        check_key(key)
+        keys = (override(self.host.name if node is None else node, key), key)
+        return self.host.query(NAME, lambda tables, _: read_first(tables, keys), consistency=consistency)
 
     def key_pages(self, prefix: str, consistency: Consistency = "local") -> Iterator[list[str]]:
         """Yield the result of `Config.keys` in pages."""

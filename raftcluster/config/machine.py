@@ -151,6 +151,11 @@ class PackedVersion(NamedTuple):
         value = codec.unpack(self.large_value) if kind == BLOB else content
         return ConfigVersion(self.key, revision, value, author, reason, node, time, number, kind == DELETED)
 
+    @property
+    def has_intact_large_value(self) -> bool:
+        """True if `large_value` is what was checked at its upload, and can therefore be passed on still packed."""
+        return bool(self.large_value) and sha256(self.large_value).digest() == codec.unpack(self.row)[2][0]
+
 
 class KeyVersions(NamedTuple):
     """The versions that a key had at some revisions."""
@@ -275,6 +280,14 @@ def read_entry(tables: ReadTables, key: str) -> ConfigVersion | None:
     """Return the current version of `key`, or None when it is not set."""
     row = tables.get(VALUES, key.encode())
     return None if row is None else entry_of(tables, key, row)
+
+
+def read_first(tables: ReadTables, keys: Iterable[str]) -> PackedVersion | None:
+    """Return the current version of the first of these keys that is set, or None."""
+    for key in keys:
+        if (row := tables.get(VALUES, key.encode())) is not None:
+            return read_packed_version(tables, key, row)
+    return None
 
 
 def entry_of(tables: ReadTables, key: str, row: bytes) -> ConfigVersion:

@@ -23,6 +23,7 @@ from raftcluster.codec import Value
 from raftcluster.config.api import Config, roll_back
 from raftcluster.config.backend import ConfigBackend
 from raftcluster.config.history import ACCESS_LINKS, SHARED_FILE_NAME, History
+from raftcluster.config.machine import PackedVersion
 from raftcluster.config.prefix_copy import CopyPosition, Update
 from raftcluster.config.results import ConfigVersion, Difference
 from raftcluster.config.rules import shared_key
@@ -218,6 +219,10 @@ class RestrictedBackend:
     def register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
         self._rights.check_type("set", prefix)
         return self._backend.register_schema(prefix, document, version, deadline)
+
+    def read_effective(self, key: str, node: str | None, consistency: Value) -> PackedVersion | None:
+        self._rights.check("read", key)
+        return self._backend.read_effective(key, node, consistency)
 
     def key_pages(self, prefix: str, **options: Any) -> Iterator[list[str]]:
         self._rights.check("read", prefix)
