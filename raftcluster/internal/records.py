@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
+from operator import itemgetter
 from types import NoneType, UnionType
 from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints
 
@@ -38,6 +39,15 @@ def plain(value: object) -> Any:
     if isinstance(value, set | frozenset):
         return sorted(plain(each) for each in value)
     return value
+
+
+def plain_shell(value: Any) -> Any:
+    """Like `plain`, but leave the items of a tuple or a named tuple as they are, for a packer that converts them."""
+    if type(value) is tuple:
+        return list(value)
+    if isinstance(value, tuple) and hasattr(value, "_asdict"):
+        return cast(Any, value)._asdict()
+    return plain(value)
 
 
 def unchanged(value: Any) -> Any:
@@ -87,16 +97,27 @@ def _record_decoder(kind: Any) -> Decoder:
     is_tuple = tuple in kind.__mro__
     names = kind._fields if is_tuple else [field.name for field in dataclasses.fields(kind)]
     decoders = {name: decoder(hints[name]) for name in names}
-    is_flat = all(decode is unchanged for decode in decoders.values())
 
-    def known_fields(fields: Mapping[str, Any]) -> Mapping[str, Any]:
-        if is_flat and fields.keys() == decoders.keys():  # Fast path for the rows of long listings.
-            return fields
-        return {name: decode(fields[name]) for name, decode in decoders.items() if name in fields}
+    def decode_fields(fields: Mapping[str, Any]) -> Any:
+        known = {name: decode(fields[name]) for name, decode in decoders.items() if name in fields}
+        return kind(**known) if is_tuple else _restored(kind, known)
 
-    if is_tuple:
-        return lambda fields: kind(**known_fields(fields))
-    return lambda fields: _restored(kind, known_fields(fields))
+    if not is_tuple or len(names) < 2:  # For one name, `itemgetter` returns no tuple.
+        return decode_fields
+    in_order = itemgetter(*names)
+    nested = {name: decode for name, decode in decoders.items() if decode is not unchanged}
+
+    def decode_tuple(fields: Mapping[str, Any]) -> Any:
+        """The fast path for the rows of long listings. The constructor costs several times as much."""
+        try:
+            if not nested:
+                return tuple.__new__(kind, in_order(fields))
+            decoded = {name: decode(fields[name]) for name, decode in nested.items()}
+            return tuple.__new__(kind, in_order({**fields, **decoded}))
+        except KeyError:  # The sender lacks a field.
+            return decode_fields(fields)
+
+    return decode_tuple
 
 
 def _restored(kind: Any, values: Mapping[str, Any]) -> Any:

@@ -2,8 +2,9 @@
 
 They are independent of any extension's features. Start reading at `service`, which starts them. A call travels from
 a `Worker` or a `Client` through `raftcluster.calls` to the socket, where `client_connection` reads it and `call_server`
-executes it. It may first wait in a `call_queue`, or be answered from the `config_cache`.
-`control_server` and `worker_server` specialize that server for each socket, and `streams` sends streamed results.
+executes it. It may first wait in a `call_queue`, or be answered from the `config_cache`. Its result is packed in
+`packed_results`. `control_server` and `worker_server` specialize that server for each socket, and `streams` sends
+streamed results.
 
 Two rules apply throughout:
 

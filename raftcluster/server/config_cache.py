@@ -8,10 +8,9 @@ module.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final, NamedTuple
 
-from raftcluster.calls.protocol import CallRequest
+from raftcluster.calls.protocol import CallRequest, Packed
 from raftcluster.codec import Value, pack
 from raftcluster.config.machine import NAME
 from raftcluster.config.rules import is_local
@@ -68,15 +67,13 @@ class ConfigCache:
         return self._answers.get(key)
 
     def put(self, key: CacheKey, value: Value) -> None:
-        """Cache an answer, unless it is larger than `ANSWER_BYTES` or cannot be packed.
+        """Cache a result of `sendable`, unless it is larger than `ANSWER_BYTES` or is not packed.
 
         If the configuration changed after `key` was created, no later read will match the entry.
         """
-        with suppress(ValueError):  # The value cannot be packed, so its caller receives an error.
-            packed = pack(value)
-            if len(packed) <= ANSWER_BYTES:
-                if self._bytes > CACHE_BYTES:
-                    self._answers.clear()
-                    self._bytes = 0
-                self._answers[key] = packed
-                self._bytes += len(key.arguments) + len(packed) + ENTRY_BYTES
+        if type(value) is Packed and len(value.data) <= ANSWER_BYTES:
+            if self._bytes > CACHE_BYTES:
+                self._answers.clear()
+                self._bytes = 0
+            self._answers[key] = value.data
+            self._bytes += len(key.arguments) + len(value.data) + ENTRY_BYTES

@@ -21,6 +21,11 @@ class Point(NamedTuple):
     tags: tuple[str, ...] = ()
 
 
+class Size(NamedTuple):
+    width: int
+    height: int = 0
+
+
 @dataclass(frozen=True, slots=True)
 class Shape:
     points: dict[str, Point | None]
@@ -51,6 +56,8 @@ def test_decoder_restores_nested_records():
 
 def test_decoder_accepts_the_records_of_another_release():
     assert decoder(Shape)({"points": {"a": {"x": 1, "later": 2}}, "later": 3}) == Shape({"a": Point(1)})
+    assert decoder(Size)({"later": 3, "height": 2, "width": 1}) == Size(1, 2)
+    assert decoder(Size)({"width": 1}) == Size(1)
 
 
 @pytest.mark.parametrize(

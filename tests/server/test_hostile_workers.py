@@ -202,14 +202,14 @@ def test_blocked_stream_ends_when_the_client_cancels_or_disconnects(
 ) -> None:
     for number in range(3 * limits.WORKER_WINDOW):
         node.config.set("key", number)
-    with RawClient(server.path) as raw:
+    with RawClient(server.path, protocol.OLDEST_MINOR) as raw:  # A newer client would get all items in one page.
         raw.send([1, "config.history", {"key": "key"}, None])
         for _ in range(limits.WORKER_WINDOW):
             assert raw.receive()[1] == protocol.ITEM
         if how == "cancelled":
             raw.send([1, "cancel", None, None])
-            eventually(lambda: server._queues.streams.running == 0)
-    eventually(lambda: server._queues.streams.running == 0)
+            eventually(lambda: server._queues.listings.running == 0)
+    eventually(lambda: server._queues.listings.running == 0)
 
 
 def test_stream_is_rejected_when_no_thread_can_be_started(server: WorkerServer) -> None:
@@ -218,7 +218,7 @@ def test_stream_is_rejected_when_no_thread_can_be_started(server: WorkerServer) 
         number, kind, value = raw.receive()
         assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable")
         assert "new thread" in value["message"]
-        assert server._queues.streams.running == 0
+        assert server._queues.listings.running == 0
     assert_still_serving(server)
 
 

@@ -14,7 +14,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Client, Worker
-from raftcluster.calls.protocol import END, ERROR, ITEM, VALUE
+from raftcluster.calls.protocol import END, ERROR, ITEM, PAGE, VALUE
 from raftcluster.server.open_files import raise_file_limit
 from tests.support.helpers import eventually, free_ports
 from tests.support.raw_client import RawClient
@@ -83,7 +83,7 @@ def test_server_handles_a_thousand_workers(tmp_path: Path) -> None:
             ("leaders.watch", {}, [ITEM]),
             ("check", CHECK, [VALUE]),
             ("config.get", {"key": "a/b"}, [VALUE]),
-            ("config.log", {}, [ITEM, END]),
+            ("config.log", {}, [PAGE, END]),
             ("config.updates", {"prefix": "a/", "known": None}, [ITEM, ITEM, END]),
             ("config.set", {"key": "c", "value": 2}, [VALUE]),
         ]
