@@ -7,8 +7,9 @@ received their answers send their next operations, which then share the next ent
 
 The wait ends as soon as most of those callers are back. They may never be, so it also has a limit, which is short
 compared with the time that an entry takes anyway. Only if applying the entry took long is the limit higher: processor
-time is then scarce, the callers need longer as well, and a larger entry saves the most. The wait never delays a full
-entry, and a lone caller does not make a leader busy.
+time is then scarce, the callers need longer as well, and a larger entry saves the most. That only pays if the callers
+do come back. Independent requests would merely be delayed, so the leader gives up the higher limit if it often reaches
+it. The wait never delays a full entry, and a lone caller does not make a leader busy.
 
 On a high-latency link an entry spends most of its time in transit, and new operations must not wait for that. The
 leader then keeps a *pipeline* of entries in flight, and spreads them evenly over the round trip.
@@ -42,6 +43,8 @@ The wait never exceeds `SLOW_ENTRY_SECONDS` either.
 """
 RETURNED_SHARE: Final = 0.8
 """Size of the operations that end the wait by arriving during it, as a fraction of the size of the last entry."""
+SUCCESSFUL_SHARE: Final = 0.7
+"""Fraction of the recent longer waits that must have ended before their limit. Below it, the leader waits as usual."""
 GATHER_BYTES: Final = 64 * limits.KIB
 """Size of the queue that ends the wait in any case. The fixed cost of so large an entry hardly matters."""
 SLOW_ENTRY_SECONDS: Final = 0.02
@@ -66,6 +69,10 @@ It is greater than 1 because committing an entry takes a disk write in addition 
 """
 _WEIGHT: Final = 1 / 8
 """Weight of the newest entry in the moving averages."""
+_OUTCOME_WEIGHT: Final = 1 / 16
+"""Weight of the newest longer wait in the share of the successful ones."""
+_FORGOTTEN_WEIGHT: Final = 1 / 256
+"""Fraction of the failures that is forgotten for each wait that they shorten, so that the leader tries again."""
 
 
 def pipeline_depth(round_trip: float) -> int:
@@ -86,6 +93,8 @@ class EntryPace:
         self._appended_at = 0.0
         # Size of the queue at which the wait is over. Infinite unless the leader is waiting for its callers.
         self._enough_bytes = math.inf
+        self._is_wait_longer = False
+        self._successful_share = 1.0
         self.due_at = -math.inf
         """Time at which the next entry is due, however few operations are queued.
 
@@ -105,6 +114,9 @@ class EntryPace:
         self._last_index = index
         self._appended_at = now
         self._enough_bytes = math.inf
+        if self._is_wait_longer:
+            self._is_wait_longer = False
+            self._successful_share += ((now < self.due_at) - self._successful_share) * _OUTCOME_WEIGHT
         if depth := pipeline_depth(round_trip):
             self.due_at = now + PIPELINE_SPREAD * round_trip / depth
             return
@@ -121,10 +133,17 @@ class EntryPace:
         now = self._now()
         self._mean_seconds += (now - self._appended_at - self._mean_seconds) * _WEIGHT
         if self.due_at == math.inf:
-            self.due_at = now + self._longest_wait(now - began)
+            self.due_at = now + self._begin_wait(now - began)
             self._enough_bytes = min(queued_bytes + RETURNED_SHARE * size, GATHER_BYTES)
 
-    def _longest_wait(self, apply_seconds: float) -> float:
+    def _begin_wait(self, apply_seconds: float) -> float:
+        """Choose the limit of the wait that begins now, and return it."""
         usual = min(GATHER_SHARE * self._mean_seconds, GATHER_SECONDS)
         loaded = min(LOADED_GATHER_FACTOR * apply_seconds, LOADED_GATHER_SHARE * self._mean_seconds, SLOW_ENTRY_SECONDS)
-        return max(usual, loaded)
+        if loaded <= usual:
+            return usual
+        if self._successful_share < SUCCESSFUL_SHARE:
+            self._successful_share += (1 - self._successful_share) * _FORGOTTEN_WEIGHT
+            return usual
+        self._is_wait_longer = True
+        return loaded

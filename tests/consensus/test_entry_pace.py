@@ -115,6 +115,26 @@ def test_batching_delay_grows_with_the_time_for_applying_up_to_its_limits() -> N
     assert busy_pace(0.018, apply_seconds=0.010).due_at == SLOW_ENTRY_SECONDS
 
 
+def count_longer_waits(pace: EntryPace, clock: list[float], *, callers_return: bool) -> int:
+    """Run 1,000 entries on a loaded leader, and return after how many it was ready to wait longer than usual."""
+    count = 0
+    for index in range(1000):
+        pace.on_appended(index, CALLERS, clock[0], round_trip=0.0)
+        clock[0] += 0.008
+        pace.on_applied(index, 1000, clock[0] - 0.001, 0)
+        count += pace.due_at - clock[0] > 2 * GATHER_SECONDS
+        clock[0] = min(pace.due_at, clock[0] + 2 * GATHER_SECONDS) if callers_return else pace.due_at
+    return count
+
+
+def test_leader_waits_longer_only_while_the_callers_come_back() -> None:
+    clock = [0.0]
+    pace = EntryPace(lambda: clock[0])
+    assert count_longer_waits(pace, clock, callers_return=True) > 950
+    assert count_longer_waits(pace, clock, callers_return=False) < 50
+    assert count_longer_waits(pace, clock, callers_return=True) > 900
+
+
 def test_operations_that_missed_an_entry_do_not_count_as_returned_callers() -> None:
     pace = busy_pace(0.008, apply_seconds=0.001, size=1000, queued_bytes=3000)
     assert not pace.is_due(0.0, 3500)
