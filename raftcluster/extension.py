@@ -170,8 +170,8 @@ class BuiltInHost(TickHost, Protocol):
     def call_after_turn(self, work: Callable[[], None]) -> None:
         """Run `work` on the tick thread when it next finishes a turn, in which it sends messages and applies entries.
 
-        This does not wake that thread. If it exits, `work` runs then, unless it has exited already. An exception from
-        `work` stops the node.
+        This does not wake that thread. If it exits, `work` runs then. If it has exited already, `work` is dropped.
+        An exception from `work` stops the node.
         """
 
     def is_up_to_date(self) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -244,3 +246,30 @@ def test_real_node_looks_ahead_after_its_turn(stack: ExitStack, monkeypatch: pyt
 
     eventually(has_looked_ahead)
     assert server.asked == domains
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_failed_node_keeps_nothing_of_the_checks_that_it_answers(stack: ExitStack) -> None:
+    server = stack.enter_context(NameServer())
+    node = stack.enter_context(testing.Cluster(1, nameservers=server.address))[0]
+    assert node.greylist.check(**MAIL, deadline=60).reason == "new"
+
+    def fail() -> None:
+        raise OSError("the disk is broken")
+
+    backend_of(node.greylist).host.call_soon(fail)
+    eventually(lambda: node.greylist.check(**MAIL, deadline=60).degraded)
+
+    def on_answers(*_: object) -> None:
+        pass
+
+    node.greylist.submit_many(on_answers, [Mail(**MAIL | {"sender": "a@other.example"})], deadline=60)
+    kept = weakref.ref(on_answers)
+    del on_answers
+
+    def is_freed() -> bool:
+        gc.collect()
+        return kept() is None
+
+    eventually(is_freed)
