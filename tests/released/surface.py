@@ -81,6 +81,8 @@ MADE_BY_NODES = """
 def surface() -> Surface:
     """The surface of the code that is imported, as JSON has it."""
     found: Surface = {}
+    for name in raftcluster.types.__all__:  # Annotations name these, and a node imports some only at their first use.
+        getattr(raftcluster.types, name)
     # A node comes first, because it loads the mail features, whose classes the annotations of `Node` name.
     with tempfile.TemporaryDirectory(prefix="raftcluster-surface-") as folder:
         found |= _running(Path(folder))
