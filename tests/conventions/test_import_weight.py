@@ -129,6 +129,13 @@ with Worker(sys.argv[1], timeout=60) as worker:
     records.load(file)
     print(len(lists.files()), objects.named.__name__, objects.QueueFull.__name__)
 """
+WITHOUT_LAZY_IMPORTS = """
+import sys
+from raftcluster.internal.system import pinned_code
+
+sys.set_lazy_imports_filter(lambda *_: False)  # As on Python 3.14.
+pinned_code._LAZY = None
+"""
 NEW_WORKER = """
 import os, shutil, sys
 from importlib.machinery import PathFinder
@@ -199,14 +206,15 @@ def test_worker_imports_only_the_modules_it_needs_at_startup() -> None:
     assert [name for name in later if name not in sys.builtin_module_names] == []  # These need no file.
 
 
-@pytest.mark.parametrize("event", ["chroot", "fork"])
-def test_worker_can_be_created_long_after_its_import(tmp_path: Path, event: str) -> None:
+@pytest.mark.parametrize(("event", "is_lazy"), [("chroot", LAZY), ("fork", LAZY), ("chroot", False)])
+def test_worker_can_be_created_long_after_its_import(tmp_path: Path, event: str, is_lazy: bool) -> None:
     shutil.copytree(raftcluster.__path__[0], tmp_path / "raftcluster")
-    command = [sys.executable, "-c", NEW_WORKER, event, tmp_path / "raftcluster"]
+    program = NEW_WORKER if is_lazy == LAZY else WITHOUT_LAZY_IMPORTS + NEW_WORKER
+    command = [sys.executable, "-c", program, event, tmp_path / "raftcluster"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     imported, *put_off = done.stdout.split()
-    assert int(imported) <= WORKER_MODULES or not LAZY
+    assert int(imported) <= WORKER_MODULES or not is_lazy
     assert set(put_off) <= NEVER_USED_BY_A_WORKER
 
 

@@ -47,12 +47,13 @@ def import_later(imports: Callable[[], None], parts: Collection[str]) -> Callabl
     """Return a function that calls `imports` once, with the sources that the package has now.
 
     A fork calls it too, so that the children share the modules, and do not each have to import them.
+    Without lazy imports, the modules need more than `parts`, including libraries, so `imports` is called at once.
 
     Args:
         imports: A function that imports some of the package's modules.
         parts: The modules and packages that contain all of those, by their names within the package.
     """
-    pinned = _pin(_PACKAGE, parts)
+    pinned = None if _LAZY is None else _pin(_PACKAGE, parts)
 
     @cache
     def import_now() -> None:
