@@ -31,7 +31,9 @@ def sendable(call: SocketCall, result: Any, *, may_be_table: bool = False) -> Va
         return result
     try:
         if call.api is None:  # An application's dict may have a tuple as a key, which no client could unpack.
-            return Packed(_pack_plain(result))
+            # A client unpacks only so many levels, which include the frame, the message and an empty innermost list.
+            # The three lists reserve those. Their headers are cut off again.
+            return Packed(_pack_plain([[[result]]])[3:])
         if may_be_table and (fields := _shared_fields(result)):
             return Packed(_pack_records([fields, list(map(list, zip(*result, strict=True)))]), TABLE)
         return Packed(_pack_records(result))

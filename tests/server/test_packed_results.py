@@ -91,6 +91,18 @@ def test_tuple_as_a_key_fails_on_the_node_instead_of_breaking_the_connection():
         sendable(APPLICATION_CALL, {(1, 2): 3})
 
 
+@pytest.mark.parametrize("innermost", [1, []])
+def test_deepest_result_that_is_sent_can_be_unpacked_in_its_frame(innermost):
+    result = innermost
+    for _ in range(1_010):
+        result = [result]
+    with pytest.raises(RecursionError):  # noqa: PT012 - Only the last turn raises.
+        for _ in range(20):
+            message = protocol.packed_answer(1, protocol.VALUE, sendable(APPLICATION_CALL, result))
+            codec.unpack(codec.join([message]))
+            result = [result]
+
+
 @pytest.mark.parametrize("kind", [protocol.TABLE, protocol.PAGE])
 @pytest.mark.parametrize("value", [None, [], [["a"], None], [["a"], [1]], [[[]], [[1]]]])
 def test_malformed_table_is_a_frame_error(kind, value):
