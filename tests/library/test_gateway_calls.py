@@ -69,6 +69,8 @@ CASES: dict[str, tuple[Callable[[Host], object], type[RaftclusterError]]] = {
     "read of a new object": (lambda host: NotDeployed(host).get(), TryAgain),
     "command of a new state machine": (lambda host: host.propose("not_deployed", None), TryAgain),
     "hold without a store": (lambda host: host.quarantine.hold(envelope(), b"text"), Refusal),
+    "headers without a store": (lambda host: host.quarantine.headers("0" * 32), Refusal),
+    "release without a store": (lambda host: host.quarantine.release("0" * 32, 1), Refusal),
     "capture without a key": (
         lambda host: host.quarantine.capture(envelope(), digest=bytes(32), size=1, reference="a"),
         Refusal,

@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Callable
 from typing import BinaryIO
 
-from raftcluster.errors import Rejected
+from raftcluster.errors import Refusal
 from raftcluster.internal.host import Host
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import Content, HeldMessage
@@ -42,18 +42,18 @@ class Attachment:
         self.deliver: Deliver | None = None
 
     def check_can_read(self) -> None:
-        """Raise `Rejected` unless a function for reading messages is attached."""
+        """Raise `Refusal` unless a function for reading messages is attached."""
         if self.open_message is None:
             raise self.missing()
 
     def check_can_deliver(self) -> None:
-        """Raise `Rejected` unless functions for reading and delivering messages are attached."""
+        """Raise `Refusal` unless functions for reading and delivering messages are attached."""
         if self.open_message is None or self.deliver is None:
             raise self.missing()
 
-    def missing(self) -> Rejected:
+    def missing(self) -> Refusal:
         """Return the error for a call that needs a function which is not attached."""
-        return Rejected(
+        return Refusal(
             "this node has no quarantine: no functions for reading or delivering messages are attached",
             subject=self._host.name,
             remedy="use a node that runs with `serve --quarantine`, or whose program has called `quarantine.attach`",

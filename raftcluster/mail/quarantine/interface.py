@@ -206,7 +206,7 @@ class QuarantineInterface(ABC):
             DeliveryFailed: The message cannot be read.
             Unavailable: Neither this host nor any reachable member has the message.
             Tampered: The message differs from what was captured.
-            Rejected: No `open_message` is attached.
+            Refusal: No `open_message` is attached.
         """
 
     @abstractmethod
@@ -236,7 +236,7 @@ class QuarantineInterface(ABC):
             DeliveryFailed: The message cannot be read.
             Unavailable: Neither this host nor any reachable member has the message.
             Tampered: The message differs from what was captured.
-            Rejected: No `open_message` is attached.
+            Refusal: No `open_message` is attached.
         """
 
     @abstractmethod
@@ -253,7 +253,8 @@ class QuarantineInterface(ABC):
             UnknownMessage: The quarantine holds no such message.
             DeliveryFailed: The message cannot be read.
             Tampered: The record or the message differs from what was captured.
-            Rejected: No `open_message` is attached, or a member's version lacks the feature.
+            Refusal: No `open_message` is attached.
+            Rejected: A member's version lacks the feature.
             Unavailable: The cluster cannot record the export, so the message is not returned. Also raised if neither
                 this host nor any reachable member has the message.
         """
@@ -366,6 +367,7 @@ class QuarantineInterface(ABC):
                 release delivered it during this call.
             Rejected: `malware`, `banned` or `expect_claims` forbids the release. The code is `quarantine-malware`,
                 `quarantine-banned` or `quarantine-attempted`.
+            Refusal: No `open_message` or no `deliver` is attached.
             DeliveryFailed: The message could not be read or sent. It may be released again.
             Unavailable: The cluster or the message's store did not answer in time.
         """

@@ -322,7 +322,7 @@ def test_unconfigured_quarantine_refuses_to_hold_or_release_mail(host: LocalHost
     bare.attach(KEY)
     message_id = bare.capture(envelope(), **capture_arguments())
     assert make_quarantine(host).show(message_id).intact is None
-    with pytest.raises(Rejected, match="reading or delivering"):
+    with pytest.raises(Refusal, match="reading or delivering"):
         bare.release(message_id, 1)
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftcluster import Envelope, Node, SmtpDelivery, read_events
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.mail.quarantine.rules import AlreadyDelivered, Claimed, UnknownMessage
 from raftcluster.types import RecipientState
 from tests.support.clusters import SECONDS, Cluster
@@ -132,7 +132,7 @@ def test_captured_messages_survive_quorum_loss(cluster: Cluster, server: SmtpSer
     assert cluster.nodes[2].quarantine.discard(message_id)
     with pytest.raises(UnknownMessage):
         cluster.nodes[0].quarantine.show(message_id, consistency="linearizable")
-    with pytest.raises(Rejected, match="no functions for reading"):
+    with pytest.raises(Refusal, match="no functions for reading"):
         cluster.nodes[0].quarantine.release(message_id, 1)
 
 
