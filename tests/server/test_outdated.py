@@ -16,6 +16,7 @@ from raftcluster.lifecycle import host_teardown
 from raftcluster.server import call_server
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
+from tests.support.builders import make_control_server
 from tests.support.helpers import eventually
 from tests.support.raw_client import RawClient
 
@@ -32,7 +33,7 @@ def node(real_nodes: None) -> Iterator[Node]:
 
 
 def serving(kind: type[WorkerServer | ControlServer], node: Node, path: Path) -> closing[WorkerServer | ControlServer]:
-    server = kind(node, path)
+    server = make_control_server(node, path) if kind is ControlServer else kind(node, path)
     server.start()
     return closing(server)
 
