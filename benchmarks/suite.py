@@ -10,6 +10,7 @@ import argparse
 import os
 import signal
 import stat
+import subprocess
 import sys
 import tempfile
 import time
@@ -46,10 +47,10 @@ def build_parser() -> argparse.ArgumentParser:
         prog="./run bench", description=__doc__, epilog=OTHERS, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    default = "default: those that are published, in about ten minutes"
+    default = "default: those that are published, in about a quarter of an hour"
     add("cases", nargs="*", metavar="CASE", help=f"cases, groups, or `{ALL}` ({default}). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
-    add("--rounds", type=int, default=2, help="default: %(default)s")
+    add("--rounds", type=int, default=publication.ROUNDS, help="default: %(default)s")
     add("--seconds", type=float, help="of every case in a round (default: each case has its own)")
     add("--warm-up", type=float, help="seconds before that (default: each case has its own)")
     add("--seed", type=int, default=1, help="of the mail, its arrivals and the curve's keys (default: %(default)s)")
@@ -80,8 +81,9 @@ def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> lis
     if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
     is_whole = options.cases in ([], [ALL])
-    if options.write and (not is_whole or options.seconds or options.warm_up is not None):
-        parser.error("--write publishes a whole run: name nothing or `all`, and no --seconds or --warm-up")
+    is_altered = options.seconds or options.warm_up is not None or options.rounds < publication.ROUNDS
+    if options.write and (not is_whole or is_altered):
+        parser.error("--write publishes a whole run: name nothing or `all`, and keep its seconds, warm-up and rounds")
     chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
     if not python:
         chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
@@ -97,6 +99,12 @@ def _reachable(directory: Path) -> Path:
     above = [directory.resolve(), *directory.resolve().parents]
     is_open = all(each.stat().st_mode & stat.S_IXOTH for each in above)
     return directory if is_open or os.geteuid() != 0 else OPEN_DIRECTORY
+
+
+def _headline(directory: Path) -> str:
+    """Run the README's command as a reader does, and return its output."""
+    command = [sys.executable, "-m", "benchmarks", "--directory", str(directory)]
+    return subprocess.check_output(command, cwd=ROOT, text=True).strip()
 
 
 def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
@@ -117,6 +125,9 @@ def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
             results.rows.setdefault(case.name, row).samples.append(sample)
             results.save(file)
             print(f"{time.monotonic() - began:4.0f} s  {report.progress(case.name, case.figure, sample)}", flush=True)
+        if options.write:
+            results.headline = _headline(work)
+            results.save(file)
     return results
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import signal
+import statistics
 import sys
 import tempfile
 import time
@@ -26,6 +27,8 @@ from raftcluster.internal.version import VERSION
 
 WARM_UP_SHARE: Final = 1 / 7
 """Each row begins with load that is not measured, for this share of its measured time."""
+ROUNDS: Final = 3
+"""The measured time of a row is divided into this many rounds, and the row has their medians."""
 WAYS: Final = (
     ("`check`", "1 at a time", example.in_a_loop),
     ("`acheck`", f"{example.TASKS} tasks", example.in_tasks),
@@ -70,10 +73,12 @@ class Tally:
         self.outcomes.update(map(example.outcome, verdicts))
         self.microseconds[round(seconds * 1e6)] += 1
 
-    def cells(self) -> list[str]:
-        """Return the rate, the median and the p99."""
-        latencies = (quantile(self.microseconds, share) for share in (0.5, 0.99))
-        return [f"{self.outcomes['written'] / self.seconds:,.0f}", *(f"{ms:,.1f} ms" for ms in latencies)]
+
+def _cells(rounds: Sequence[Tally]) -> list[str]:
+    """Return the rate, the median and the p99."""
+    rate = statistics.median(each.outcomes["written"] / each.seconds for each in rounds)
+    latencies = (statistics.median(quantile(each.microseconds, share) for each in rounds) for share in (0.5, 0.99))
+    return [f"{rate:,.0f}", *(f"{ms:,.1f} ms" for ms in latencies)]
 
 
 @contextmanager
@@ -104,9 +109,10 @@ def _print_rows(caller: Node | Worker, label: str, seconds: float, interruption:
     outcomes: Counter[str] = Counter()
     for call, concurrency, way in WAYS:
         warm_up = _load(way, caller, seconds * WARM_UP_SHARE, interruption)
-        measured = _load(way, caller, seconds, interruption)
-        print(COLUMNS.format(call, label, concurrency, *measured.cells()), flush=True)
-        outcomes += warm_up.outcomes + measured.outcomes
+        rounds = [_load(way, caller, seconds / ROUNDS, interruption) for _ in range(ROUNDS)]
+        print(COLUMNS.format(call, label, concurrency, *_cells(rounds)), flush=True)
+        for tally in (warm_up, *rounds):
+            outcomes += tally.outcomes
     return outcomes
 
 
@@ -168,7 +174,7 @@ def _describe_settings() -> str:
 def _measure(directory: Path, seconds: float, interruption: Interruption) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     disk = describe_disk(directory)
-    print(f"Greylist writes of raftcluster {VERSION}, on three local nodes, for {seconds:g} s in each row:\n")
+    print(f"Greylist writes of raftcluster {VERSION}, on three local nodes, as medians of {ROUNDS} rounds:\n")
     written = _print_table(directory, seconds, interruption)
     print(
         "\n* Each check writes a new record, and returns when two of the three nodes have synced it.\n"

@@ -54,6 +54,11 @@ def spell(number: int) -> str:
     return str(number).translate(_LETTERS)
 
 
+def name_of(domain: int) -> str:
+    """Return the name of a sender domain."""
+    return f"{spell(domain)}-mail.com"
+
+
 def network_of(domain: int) -> str:
     """Return the first three numbers of the addresses of a domain's own servers."""
     return f"45.{domain // 250}.{domain % 250}"
@@ -86,7 +91,7 @@ def txt_records() -> Iterator[tuple[str, str]]:
     yield "spf.bulk-mail.com", "v=spf1 ip4:46.1.0.0/20 ip4:46.2.0.0/20 ip4:46.3.0.0/22 ~all"
     for domain in range(DOMAINS):
         spf = f"v=spf1 ip4:{network_of(domain)}.0/24 include:spf.bulk-mail.com ~all"
-        yield f"{spell(domain)}-mail.com", spf if domain % 3 < 2 else "no record"
+        yield name_of(domain), spf if domain % 3 < 2 else "no record"
 
 
 def sender_word(name: str) -> str:

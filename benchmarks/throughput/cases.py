@@ -23,6 +23,7 @@ from benchmarks.throughput.peers.ours import (
     MovedServed,
     Served,
     ServedWithoutSpf,
+    WarmServed,
 )
 from benchmarks.throughput.peers.postgres import Postgres
 from benchmarks.throughput.peers.postgrey import Postgrey, UsedPostgrey
@@ -142,10 +143,17 @@ def _beside_postgrey(names: tuple[str, str], connections: int, sync_delay_ms: in
     ]
 
 
+def _on_one_node(name: str, connections: int) -> Case:
+    return _case(name, "`serve` on one node", connections, partial(Served, nodes=1), stored=ONLY_DISK)
+
+
 def _concurrency() -> list[Case]:
     """Return the curve without its point at 64 connections, which is in the group `postfix`."""
     points = [(names, connections) for connections, names in CURVE.items() if connections != 64]
-    return [case for names, connections in points for case in _beside_postgrey(names, connections)]
+    return [
+        _on_one_node("serve-one-1", 1),
+        *(case for names, connections in points for case in _beside_postgrey(names, connections)),
+    ]
 
 
 def _slow() -> list[Case]:
@@ -158,7 +166,9 @@ def _slow() -> list[Case]:
 
 def _postfix() -> list[Case]:
     return [
+        _on_one_node("serve-one", 64),
         *_beside_postgrey(CURVE[64], 64),
+        _case("serve-warm", "`serve` with warm DNS caches", 64, WarmServed),
         _case("serve-11m", "`serve` with 11 million triplets", 64, partial(AgedServed, age=LARGE_SITE)),
         _case("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
         _case("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
@@ -261,6 +271,9 @@ RATIOS: Final = (
     Ratio("serve-moved", "postgrey-moved", figure="p99_ms"),
     Ratio("serve", "postgrey"),
     Ratio("serve", "postgrey", figure="p99_ms"),
+    Ratio("serve-one", "postgrey"),
+    Ratio("serve-one-1", "postgrey-1"),
+    Ratio("serve-warm", "postgrey"),
     Ratio("serve-11m", "serve"),
     Ratio("counter", "pysyncobj-counter"),
     Ratio("dict", "pysyncobj-dict"),

@@ -14,6 +14,8 @@ from benchmarks.throughput import cases, report, summaries
 SAMPLES: Final = Path("benchmarks/samples.json")
 """The file that keeps the published run."""
 PERFORMANCE_PAGE: Final = Path("docs/background/performance.md")
+ROUNDS: Final = 3
+"""A published run has at least this many rounds, so that one disturbed round does not move a median."""
 END: Final = "<!-- End of the measured part. -->\n"
 
 
@@ -37,22 +39,10 @@ class Section:
         return self.render(results.only(self.names or NAMES))
 
 
-HEADLINE: Final = Section(
-    Path("README.md"),
-    "the headline",
-    ("worker-1", "worker-defaults", "acheck", "many-defaults", "serve"),
-    summaries.headline,
-)
-"""The only section that repeats figures from the other sections."""
 SECTIONS: Final = (
-    HEADLINE,
+    Section(Path("README.md"), "the headline", (), lambda results: results.headline),
     Section(PERFORMANCE_PAGE, "postgrey", summaries.POSTGREY_CASES, summaries.beside_postgrey),
-    Section(
-        PERFORMANCE_PAGE,
-        "Python",
-        ("worker-1", "worker-defaults", "acheck", "many-defaults", "many-plain"),
-        summaries.calls,
-    ),
+    Section(PERFORMANCE_PAGE, "Python", summaries.PYTHON_CASES, summaries.calls),
     Section(PERFORMANCE_PAGE, "redis-py", ("worker-check", "redis-py-check"), summaries.beside_redis),
     Section(PERFORMANCE_PAGE, "sizing", ("serve-random",), summaries.sizing),
     Section(PERFORMANCE_PAGE, "failover", ("failover",), summaries.failover),
@@ -75,6 +65,10 @@ def objections(results: Results) -> list[str]:
     found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
     if missing := [case.name for case in published if case.name not in rows]:
         found.append(f"the run lacks {', '.join(missing)}")
+    if not results.headline:
+        found.append("the run lacks the output of `python -m benchmarks`")
+    if any(len(row.samples) < ROUNDS for row in rows.values()):
+        found.append(f"the run has fewer than {ROUNDS} rounds")
     if brief := [case.name for case in published if case.name in rows and rows[case.name].seconds < case.seconds]:
         found.append(f"--seconds has shortened {', '.join(brief)}")
     present = [case for case in published if case.name in rows]

@@ -1,4 +1,4 @@
-"""The short tables and sentences of the README and of the page on performance, in Markdown."""
+"""The short tables and sentences of the page on performance, in Markdown."""
 
 from __future__ import annotations
 
@@ -10,19 +10,22 @@ from benchmarks.throughput.cases import CURVE, SLOW_CURVE, SYNC_DELAY_MS, Ratio
 from benchmarks.throughput.report import cells, rounded
 
 _POINTS: Final = (
-    *(("as measured", CURVE[connections]) for connections in (1, 16, 64)),
-    (f"{SYNC_DELAY_MS} ms longer", SLOW_CURVE[16]),
+    ("one node", ("serve-one-1", "postgrey-1")),
+    ("one node", ("serve-one", "postgrey")),
+    *(("three nodes", CURVE[connections]) for connections in (1, 16, 64)),
+    ("three nodes, warm DNS caches", ("serve-warm", "postgrey")),
+    (f"three nodes, syncs {SYNC_DELAY_MS} ms longer", SLOW_CURVE[16]),
 )
-"""The time of a sync, with our case and postgrey's."""
-POSTGREY_CASES: Final = tuple(name for _, names in _POINTS for name in names)
+"""The conditions, with our case and postgrey's."""
+POSTGREY_CASES: Final = tuple(dict.fromkeys(name for _, names in _POINTS for name in names))
 _CALLERS: Final = {
     "worker-1": ("`check`", "in one worker process"),
     "worker-defaults": ("`check`", "in worker processes"),
     "acheck": ("`acheck`", "in tasks inside the nodes"),
     "many-defaults": ("`check_many`", "in threads inside the nodes"),
     "many-plain": ("`check_many` without the C extension", "in threads inside the nodes"),
-    "serve": ("Postfix's policy protocol", "over TCP to `serve`"),
 }
+PYTHON_CASES: Final = tuple(_CALLERS)
 
 
 def _figures(row: Row) -> list[str]:
@@ -35,23 +38,18 @@ def calls(results: Results) -> str:
     """Return a table with a line for each way to ask for a check."""
     lines = ["| Call | Made | In flight | Checks/s | Median | p99 |", "|---|---|--:|--:|--:|--:|"]
     for name, caller in _CALLERS.items():
-        if row := results.rows.get(name):
-            lines.append(cells(*caller, f"{row.in_flight:,}", *_figures(row)))
+        row = results.rows[name]
+        lines.append(cells(*caller, f"{row.in_flight:,}", *_figures(row)))
     return "\n".join(lines)
 
 
-def headline(results: Results) -> str:
-    """Return the table of calls, and the machine without its interpreter."""
-    return f"{calls(results)}\n\nThe machine had {results.machine.partition(', and Python')[0]}."
-
-
 def beside_postgrey(results: Results) -> str:
-    """Return a table of `serve` and postgrey, by the number of connections and the time of a sync."""
+    """Return a table of `serve` and postgrey, by the conditions and the number of connections."""
     rows = results.rows
-    lines = ["| Connections | Syncs | `serve` | postgrey | Ratio of the rates |", "|--:|---|--:|--:|--:|"]
-    for syncs, names in _POINTS:
+    lines = ["| Conditions | Connections | `serve` | postgrey | Ratio of the rates |", "|---|--:|--:|--:|--:|"]
+    for conditions, names in _POINTS:
         sides = ["{}<br>{} / {}".format(*_figures(rows[name])) for name in names]
-        lines.append(cells(rows[names[0]].in_flight, syncs, *sides, report.quoted(Ratio(*names), rows)))
+        lines.append(cells(conditions, rows[names[0]].in_flight, *sides, report.quoted(Ratio(*names), rows)))
     return "\n".join(lines)
 
 
@@ -60,7 +58,8 @@ def beside_redis(results: Results) -> str:
     lines = ["| Client | In flight | Checks/s | Median | p99 |", "|---|--:|--:|--:|--:|"]
     for name, client in {"worker-check": "`Worker`, without DNS", "redis-py-check": "redis-py"}.items():
         lines.append(cells(client, results.rows[name].in_flight, *_figures(results.rows[name])))
-    return "\n".join(lines)
+    ratio = report.quoted(Ratio("worker-check", "redis-py-check"), results.rows)
+    return "\n".join([*lines, "", f"The ratio of the rates is {ratio}."])
 
 
 def sizing(results: Results) -> str:

@@ -26,7 +26,7 @@ from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results, Row
 from benchmarks.throughput import publication, report, rounds, summaries
 from benchmarks.throughput.cases import RATIOS, Ratio, groups
-from benchmarks.throughput.publication import HEADLINE, NAMES, SAMPLES, SECTIONS, Section
+from benchmarks.throughput.publication import NAMES, ROUNDS, SAMPLES, SECTIONS, Section
 
 
 def sample(rate: float, p99_ms: float = 1.0, warm_up: float = 1, **more: Any) -> Sample:
@@ -38,13 +38,13 @@ def row(*samples: Sample) -> Row:
 
 
 def whole_run() -> Results:
-    """Return a run of all cases. Each case has the same two samples."""
-    samples = [sample(100, pause_seconds=pause, triplets=1000, table_bytes=500_000) for pause in (0.2, 0.4)]
+    """Return a run of all cases. Each case has the same three samples."""
+    samples = [sample(100, pause_seconds=pause, triplets=1000, table_bytes=500_000) for pause in (0.2, 0.3, 0.4)]
     rows = {}
     for case in chain(*groups().values()):
         own = [replace(each, warm_up=case.warm_up) for each in samples]
         rows[case.name] = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, own)
-    return Results("abc", "two cores", 1, "release 0.2", rows)
+    return Results("abc", "two cores", 1, "release 0.2", rows, "a table of writes")
 
 
 @dataclass
@@ -140,13 +140,15 @@ def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Pat
 def test_incomplete_benchmark_results_cannot_be_published() -> None:
     results = whole_run()
     assert publication.objections(results) == []
-    results.rows["serve"].samples = [sample(1, warning="outdated")] * 2
+    results.rows["serve"].samples = [sample(1, warning="outdated")] * 3
     results.rows["failover"].seconds = 3
-    results.rows["redis"].samples = [sample(1), sample(0)]
+    results.rows["redis"].samples = [sample(1), sample(0), sample(1)]
+    results.headline = ""
     del results.rows["etcd"]
     assert publication.objections(results) == [
         "serve: outdated",
         "the run lacks etcd",
+        "the run lacks the output of `python -m benchmarks`",
         "--seconds has shortened failover",
         "a round of redis has no answers",
     ]
@@ -154,7 +156,7 @@ def test_incomplete_benchmark_results_cannot_be_published() -> None:
 
 def test_results_table_flags_a_benchmark_that_stalled() -> None:
     results = whole_run()
-    results.rows["valkey"].samples = [sample(8000), sample(1700, pause_seconds=4)]
+    results.rows["valkey"].samples = [sample(8000), sample(8000), sample(1700, pause_seconds=4)]
     assert publication.objections(results) == []
     assert "**a caller stalled for 4.0 s**<br>**rounds from 1,700 to 8,000 a second** |" in report.table(results)
 
@@ -162,7 +164,7 @@ def test_results_table_flags_a_benchmark_that_stalled() -> None:
 def test_results_table_shows_the_write_percentage_if_measured() -> None:
     results = whole_run()
     assert "write a record" not in report.table(results)
-    results.rows["serve-moved"].samples = [sample(100, writing_share=share) for share in (0.79, 0.81)]
+    results.rows["serve-moved"].samples = [sample(100, writing_share=share) for share in (0.79, 0.8, 0.81)]
     assert "<br>80 % of the checks write a record |" in report.table(results)
 
 
@@ -190,23 +192,29 @@ def test_documented_benchmark_figures_match_the_saved_samples() -> None:
     assert all(each.stored == whole_run().rows[name].stored for name, each in saved.rows.items())
 
 
-def test_only_the_headline_repeats_figures() -> None:
-    names = [name for section in SECTIONS if section is not HEADLINE for name in section.names]
+def test_each_case_is_published_in_one_section() -> None:
+    names = [name for section in SECTIONS for name in section.names]
     assert len(names) == len(set(names))
-    assert set(HEADLINE.names) <= set(names)
+
+
+def test_run_with_too_few_rounds_is_not_published() -> None:
+    results = whole_run()
+    for each in results.rows.values():
+        del each.samples[ROUNDS - 1 :]
+    assert publication.objections(results) == ["the run has fewer than 3 rounds"]
 
 
 def test_run_with_a_short_warm_up_is_not_published() -> None:
     results = whole_run()
-    results.rows["failover"].samples = [sample(100, warm_up=0.1)] * 2
+    results.rows["failover"].samples = [sample(100, warm_up=0.1)] * 3
     assert publication.objections(results) == ["--warm-up has changed failover"]
 
 
 def test_serve_and_postgrey_are_shown_side_by_side() -> None:
     results = whole_run()
-    results.rows["serve-16"].samples = [sample(rate, 9, p50_ms=4) for rate in (400, 600)]
-    results.rows["postgrey-16"].samples = [sample(2000, 5, p50_ms=2)] * 2
-    line = "| 16 | as measured | 500<br>4 ms / 9 ms | 2,000<br>2 ms / 5 ms | 0.25 (0.20-0.30) |"
+    results.rows["serve-16"].samples = [sample(rate, 9, p50_ms=4) for rate in (400, 500, 600)]
+    results.rows["postgrey-16"].samples = [sample(2000, 5, p50_ms=2)] * 3
+    line = "| three nodes | 16 | 500<br>4 ms / 9 ms | 2,000<br>2 ms / 5 ms | 0.25 (0.20-0.30) |"
     assert line in summaries.beside_postgrey(results).splitlines()
 
 
@@ -214,7 +222,7 @@ def test_serve_and_postgrey_are_shown_side_by_side() -> None:
 @pytest.mark.parametrize("failing", ["serve", "postgrey"])
 def test_every_table_reports_failed_checks_at_the_ratio(render: Callable[[Results], str], failing: str) -> None:
     results = whole_run()
-    results.rows["serve"].samples = [sample(700), sample(700)]
+    results.rows["serve"].samples = [sample(700) for _ in range(ROUNDS)]
     assert "failed" not in render(results)
     results.rows[failing].samples[0].errors = Counter(timeout=8)
     text = render(results).replace(") of `postgrey` ", ") ")

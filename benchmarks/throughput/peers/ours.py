@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -29,9 +30,12 @@ from raftcluster import Client, native
 from raftcluster.errors import RaftclusterError
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
 
 IN_USE: Final = "in use"
 SETTLE_TIMEOUT: Final = 900.0
+WARMING_CONNECTIONS: Final = 16
+"""The connections to each node over which its DNS cache is filled."""
 
 
 def _addresses(count: int) -> list[str]:
@@ -240,6 +244,33 @@ class ServedWithoutSpf(Served):
     def start(self) -> None:
         super().start()
         self._client(NAMES[0]).greylist.configure({"spf": "off"})
+
+
+class WarmServed(Served):
+    """`serve` after each node has had one mail from every sender domain, so that the load causes no DNS queries."""
+
+    def start(self) -> None:
+        super().start()
+        shares = [range(first, mail.DOMAINS, WARMING_CONNECTIONS) for first in range(WARMING_CONNECTIONS)]
+        with ThreadPoolExecutor(WARMING_CONNECTIONS * len(self.policy_addresses)) as pool:
+            tasks = [pool.submit(self._warm, address, share) for address in self.policy_addresses for share in shares]
+        for task in tasks:
+            task.result()
+        _wait_until_settled(self)
+
+    @staticmethod
+    def _warm(address: str, domains: range) -> None:
+        """Send a mail from each domain. Its triplet is new to the cluster, and does not occur in the load."""
+        word = mail.sender_word(address)
+        with PolicyClient(f"inet:{address}") as postfix:
+            for domain in domains:
+                postfix.ask(
+                    client_address="92.0.0.1",
+                    client_name="unknown",
+                    sender=f"{word}@{mail.name_of(domain)}",
+                    recipient="warm-up@example.test",
+                    instance=f"{word}.{domain}",
+                )
 
 
 class MovedServed(Served):
