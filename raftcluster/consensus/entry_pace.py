@@ -43,8 +43,11 @@ The wait never exceeds `SLOW_ENTRY_SECONDS` either.
 """
 RETURNED_SHARE: Final = 0.8
 """Size of the operations that end the wait by arriving during it, as a fraction of the size of the last entry."""
-SUCCESSFUL_SHARE: Final = 0.7
-"""Fraction of the recent longer waits that must have ended before their limit. Below it, the leader waits as usual."""
+SUCCESSFUL_SHARE: Final = 0.55
+"""Fraction of the recent longer waits that must have ended before their limit. Below it, the leader waits as usual.
+
+Under load, about two thirds of them do with blocking workers, and just under half with requests at random times.
+"""
 GATHER_BYTES: Final = 64 * limits.KIB
 """Size of the queue that ends the wait in any case. The fixed cost of so large an entry hardly matters."""
 SLOW_ENTRY_SECONDS: Final = 0.02

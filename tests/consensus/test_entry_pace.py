@@ -131,7 +131,7 @@ def test_leader_waits_longer_only_while_the_callers_come_back() -> None:
     clock = [0.0]
     pace = EntryPace(lambda: clock[0])
     assert count_longer_waits(pace, clock, callers_return=True) > 950
-    assert count_longer_waits(pace, clock, callers_return=False) < 50
+    assert count_longer_waits(pace, clock, callers_return=False) < 100
     assert count_longer_waits(pace, clock, callers_return=True) > 900
 
 
