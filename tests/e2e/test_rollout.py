@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from raftcluster.errors import Incomplete
 from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.internal.old_releases import UPGRADE_REMEDY
@@ -341,7 +342,9 @@ def test_three_node_cluster_can_be_upgraded_under_mail_load(tmp_path: Path, arte
         one, _, three = site.machines
         three.output_of("sh", "-c", "kill $(cat /var/lib/raftcluster/LOCK)")
         eventually(lambda: three.run(f"{PREFIX}/bin/raftcluster", "status").returncode != 0, what="mx3 is down")
-        one.output_of(f"{PREFIX}/bin/raftcluster", "destroy", "--every-node", "--confirm", "mail", timeout=120)
+        done = one.run(f"{PREFIX}/bin/raftcluster", "destroy", "--every-node", "--confirm", "mail", timeout=120)
+        assert done.returncode == Incomplete.exit_code, done.stderr
+        assert f"may still have its data and keys: {three.name}" in done.stderr
         (stone,) = one.output_of("find", "/var/lib/raftcluster", "-name", "*.tombstone").split()
         three.output_of("sh", "-c", "base64 -d >/root/stone", stdin=one.output_of("base64", stone))
         three.output_of(f"{PREFIX}/bin/raftcluster", "destroy", "--tombstone", "/root/stone", timeout=120)
