@@ -18,10 +18,9 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value, pack
+from raftcluster.internal.retries.fingerprints import NOTE_KEY
 from raftcluster.objects.encoding import Encoding, Mismatch
 
-_NOTE: Final = "\0raftcluster"
-"""The key of the note in an encoded record. It cannot collide with a field name."""
 _EXACT_WORDS: Final = frozenset({"None", "bool", "int", "str", "bytes", "list", "tuple", "dict"})
 """Names of the types whose decoding never alters a value.
 
@@ -62,7 +61,7 @@ def add_notes(parameters: Parameters, given: dict[str, Value], version: int, con
     def add(encoding: Encoding, plain: Any) -> None:
         if encoding.fields is not None and type(plain) is dict:
             spare = [name for name in encoding.fields if name not in plain or _has_default(encoding, name, plain[name])]
-            plain[_NOTE] = [version, converted, spare]
+            plain[NOTE_KEY] = [version, converted, spare]
 
     _visit_each(parameters, given, add)
 
@@ -88,7 +87,7 @@ def check_and_remove_notes(parameters: Parameters, given: dict[str, Value], vers
             noted.extend(_noted_within(plain))
         elif encoding.fields is not None and type(plain) is dict:
             noted.append(plain)
-            if plain.keys() - {_NOTE} != encoding.fields.keys():
+            if plain.keys() - {NOTE_KEY} != encoding.fields.keys():
                 note = _note_of(plain)
                 _check_unknown_fields(encoding, plain, note, version)
                 if is_command:
@@ -100,7 +99,7 @@ def check_and_remove_notes(parameters: Parameters, given: dict[str, Value], vers
 
     _visit_each(parameters, given, check)
     for record in noted:
-        record.pop(_NOTE, None)
+        record.pop(NOTE_KEY, None)
 
 
 def _has_default(record: Encoding, name: str, plain: Value) -> bool:
@@ -113,7 +112,7 @@ def _has_default(record: Encoding, name: str, plain: Value) -> bool:
 
 def _note_of(record: dict[str, Value]) -> Note | None:
     """Return the note of an encoded record, or None if it has none, as in a call made without a handle."""
-    match record.get(_NOTE):
+    match record.get(NOTE_KEY):
         case [int(version), int(converted), list(spare), *_]:
             return Note(version, converted, spare)
     return None
@@ -123,7 +122,7 @@ def _check_unknown_fields(record: Encoding, plain: dict[str, Value], note: Note 
     """Raise `Misfit` for a field that would be dropped, unless the caller's class would restore the same value."""
     spare = note.spare if note is not None and note.converted < version else ()
     for name in plain:
-        if name not in (record.fields or ()) and name != _NOTE and name not in spare:
+        if name not in (record.fields or ()) and name != NOTE_KEY and name not in spare:
             raise Misfit(f"{name!s:.80} would be dropped")
 
 
@@ -184,7 +183,7 @@ def _noted_within(plain: Value) -> list[dict[str, Value]]:
             unseen += value
         elif type(value) is dict:
             unseen += value.values()
-            if _NOTE in value:
+            if NOTE_KEY in value:
                 found.append(value)
     return found
 
@@ -193,7 +192,7 @@ def _without_notes(plain: Value) -> Value:
     if type(plain) is list:
         return list(map(_without_notes, plain))
     if type(plain) is dict:
-        return {name: _without_notes(each) for name, each in plain.items() if name != _NOTE}
+        return {name: _without_notes(each) for name, each in plain.items() if name != NOTE_KEY}
     return plain
 
 

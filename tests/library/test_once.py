@@ -12,12 +12,13 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from dataclasses import dataclass
 from queue import SimpleQueue
 
 import pytest
 
 from raftcluster import LeaseHeld, Node, Rejected, Worker, once
-from raftcluster.objects import Counter, Queue, QueueFull, RateExceeded, RateLimit
+from raftcluster.objects import Counter, Dict, Queue, QueueFull, RateExceeded, RateLimit
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 
@@ -37,6 +38,18 @@ class Slots(Queue[str], name="slots"): ...
 
 
 class Limits(RateLimit, name="limits"): ...
+
+
+def quotas_with_default(default: int) -> tuple[type, type]:
+    """Return the classes of one release of a program. A new default needs no new version."""
+
+    @dataclass
+    class Quota:
+        size: int = default
+
+    class Quotas(Dict[str, Quota], name="quotas"): ...
+
+    return Quota, Quotas
 
 
 @pytest.fixture(scope="module")
@@ -363,6 +376,31 @@ def test_retry_gets_the_outcome_of_the_same_change_or_an_error(
         with once(name):
             assert CHANGES[change](other, f"{name}-anna") == first
     assert (Runs(host).get(f"{name}-ben"), host.config.get(f"{name}-ben")) == (0, None)
+
+
+def set_in_a_batch(quotas: Dict, key: str, quota: object) -> object:
+    batch = quotas.set.batch()
+    batch.add(key, quota)
+    return batch.call()
+
+
+@pytest.mark.slow
+def test_retry_is_recognized_after_the_program_has_changed_a_default() -> None:
+    old_quota, old_quotas = quotas_with_default(1)
+    new_quota, new_quotas = quotas_with_default(2)
+    changes = [lambda quotas, key, quota: quotas.set(key, quota), set_in_a_batch]
+    with Cluster(1, old_quotas, mail=False, replay=False) as cluster:
+        old, new = old_quotas(cluster[0]), new_quotas(cluster.worker(0))
+        for number, (change, size) in enumerate(itertools.product(changes, (1, 2, 3))):
+            key = f"user {number}"
+            with once(key):
+                change(old, key, old_quota(size))
+            old.delete(key)
+            with once(key):
+                change(new, key, new_quota(size))
+            assert old.get(key) is None
+            with once(key), pytest.raises(Rejected, match="other arguments"):
+                change(new, key, new_quota(size + 1))
 
 
 def test_retry_may_spell_its_call_differently_and_read_its_condition_anew(host: Host, name: str) -> None:

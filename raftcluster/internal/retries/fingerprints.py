@@ -31,6 +31,11 @@ _NOT_THE_CHANGE: Final = frozenset(
     ["author", "reason", "deadline", "wait", "wait_s", "conditions", "expect_revision", "progress"]
 )
 """The parameters that do not say what is changed: remarks, timeouts, and conditions that a retry reads again."""
+NOTE_KEY: Final = "\0raftcluster"
+"""The key under which an encoded record describes its caller's class, which may change between two attempts.
+
+It cannot collide with a field name. See `objects.fit`.
+"""
 _signature_of: Final = cache(inspect.signature)
 
 
@@ -99,7 +104,8 @@ def _digest(value: object, known: dict[int, tuple[object, bytes]]) -> bytes:
         case list() | tuple():
             content = b"list " + b"".join([_digest(item, known) for item in value])
         case Mapping():
-            content = b"dict " + b"".join(sorted([_digest(pair, known) for pair in value.items()]))
+            pairs = [_digest(pair, known) for pair in value.items() if pair[0] != NOTE_KEY]
+            content = b"dict " + b"".join(sorted(pairs))
         case Set():
             content = b"set " + b"".join(sorted([_digest(item, known) for item in value]))
         case _ if dataclasses.is_dataclass(value) and not isinstance(value, type):
