@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -152,8 +153,9 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
     page = (Path(__file__).parents[2] / "docs/cluster/install.md").read_text()
     section = page[page.index("## pip") : page.index("## The service")]
     commands = "\n".join(line.removeprefix("mx1# ") for line in section.splitlines() if line.startswith("mx1# "))
-    # The host reaches no package index, so it installs wheels in place of the source, and needs no compiler.
-    commands = commands.replace("apt install", "# apt install")
+    # The host reaches no package index. So it takes the tests' Python, and installs wheels, which need no compiler.
+    _, commands = commands.split("apt install gcc libc6-dev\n")
+    commands = commands.replace("python3.15 -m venv", f"{sys.executable} -m venv")
     commands = commands.replace("'/usr/src/raftcluster[", f"--no-index --find-links {artefact}/wheels 'raftcluster[")
     with bare(tmp_path, 1, 1, systemd=1) as site:
         (host,) = site.machines
