@@ -24,6 +24,9 @@ _UPGRADE_STEPS: dict[str, list[tuple[str, str, str]]] = {
         ),
         ("tests/examples/test_watchdog.py", " Rejected\n", " Rejected, Unavailable\n"),
         ("tests/examples/test_watchdog.py", "raises(Rejected):", "raises(Unavailable):"),
+        # This is no upgrade step. The test builds a private class, which no program of the manual does.
+        ("tests/examples/test_watchdog.py", "ControlServer(node, socket)", "ControlServer(node, socket, dict)"),
+        ("tests/examples/test_watchdog.py", '"control.sock")) as server', '"control.sock", dict)) as server'),
     ],
 }
 """The edits that the changelog's steps ask for, by release. Each has its file, the released text, and the new text."""
