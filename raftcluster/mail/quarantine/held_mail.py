@@ -55,6 +55,8 @@ from raftcluster.transport.ports import Address
 QUARANTINE_CAPTURE_SECONDS: Final = 10.0
 """Timeout for a capture. Long enough to outlast an election, because Postfix would only retry after five minutes."""
 _REMOVAL_POLL_SECONDS: Final = 0.25
+_SLOW_LINK_BYTES_PER_SECOND: Final = 256 * 1024
+"""The slowest copy to a second host that LMTP waits for. The largest message then stays within Postfix's 600 s."""
 
 
 KEY: Final = b"raftcluster serve --quarantine: no secret"
@@ -110,7 +112,7 @@ class HeldMail:
         open_unbuffered = partial(self.store.open, buffering=0)  # A search reads from each file only once.
         self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), open_unbuffered)
         quarantine.index = self.index
-        self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
+        self.receiver = LmtpReceiver(listen, self._hold_from_lmtp, self.probe, folder)
         self.uploads = Uploads(folder, self.receiver.job)
         self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
         """The background threads.
@@ -164,6 +166,11 @@ class HeldMail:
                 if not is_paused or time.monotonic() + 2 * _REMOVAL_POLL_SECONDS > end:
                     raise
             time.sleep(_REMOVAL_POLL_SECONDS)
+
+    def _hold_from_lmtp(self, envelope: Envelope, message: bytearray) -> str:
+        """Hold a message for Postfix, which cannot choose a deadline, and would only retry after five minutes."""
+        deadline = limits.QUARANTINE_HOLD_SECONDS + len(message) / _SLOW_LINK_BYTES_PER_SECOND
+        return self.hold(envelope, message, deadline=deadline)
 
     def _hold(self, envelope: Envelope, message: bytes | bytearray, reason: str, client: str | None, end: float) -> str:
         digest = hashlib.sha256(message).digest()
