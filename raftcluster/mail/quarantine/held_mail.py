@@ -129,6 +129,7 @@ class HeldMail:
 
     def hand_over(self) -> None:
         """Stop receiving, and give the members a moment to fetch the messages that only this host has."""
+        self.second_copy.prepare_to_stop()
         self.receiver.close()
         if not self._handover.is_node_ending():  # Otherwise no member can fetch any more, and mail is waiting.
             self._only_copies.hand_over()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import smtplib
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +18,7 @@ from raftcluster.mail.quarantine.copies import copies, only_copies, second_copy
 from raftcluster.mail.quarantine.held_mail import HeldMail
 from raftcluster.mail.quarantine.rules import QuarantineFull
 from tests.support.clusters import Cluster
-from tests.support.helpers import NEVER_SECONDS, eventually
+from tests.support.helpers import NEVER_SECONDS, PATIENCE_SECONDS, eventually
 from tests.support.quarantine_nodes import HOLDING, file_of, hold, message
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -96,6 +97,23 @@ def test_full_or_hung_member_is_passed_over(cluster: Cluster, hung_disks: set[Pa
     for _ in range(12):
         content = message("one hangs")
         assert has_copy(healthy, hold(cluster[0], content), content)
+
+
+def test_stop_does_not_wait_for_the_long_deadline_of_a_slow_copy(
+    cluster: Cluster, hung_disks: set[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcluster.mail.quarantine.held_mail._SLOW_LINK_BYTES_PER_SECOND", 0.001)
+    monkeypatch.setattr(limits, "QUARANTINE_HOLD_SECONDS", 0.2)
+    monkeypatch.setattr(only_copies, "HAND_OVER_SECONDS", 0.0)
+    hung_disks.update(held_mail(cluster[number]).store.folder for number in (1, 2))
+    storage = held_mail(cluster[0])
+    with ThreadPoolExecutor(1) as pool, smtplib.LMTP(*storage.receiver.address, local_hostname="mx") as lmtp:
+        sending = pool.submit(lmtp.sendmail, "a@example.net", ["b@example.org"], message("on its way"))
+        eventually(lambda: any(each.silence() > 1 for each in storage.second_copy._senders_by_preference()))
+        assert not sending.done(), "the copy gets more than the usual deadline"
+        cluster.stop(0)
+        with pytest.raises(smtplib.SMTPException):  # Postfix keeps the message, and tries again.
+            sending.result(PATIENCE_SECONDS)
 
 
 def test_hold_goes_on_with_an_alarm_if_no_other_host_takes_the_copy(

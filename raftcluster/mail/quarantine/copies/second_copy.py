@@ -69,12 +69,13 @@ class SecondCopy:
         # By member id and process, so that a restarted member does not count as hung.
         self._senders: dict[tuple[str, str], _Sender] = {}
         self._is_closed = False
+        self._latest_end = math.inf
 
     def make(self, message: NewMessage, end: float) -> None:
         """Return once another host has the message on its disk, or each of them has failed or hangs.
 
         In the latter case, `OnlyCopies` raises the alarm. Raises `OutcomeUnknown` if a transfer is still making
-        progress at the monotonic time `end`.
+        progress at the monotonic time `end`, or at the time that `prepare_to_stop` has set.
         """
         untried = self._senders_by_preference()
         patience = SILENCE_SECONDS + len(message.content) / _SLOW_DISK_BYTES_PER_SECOND
@@ -90,16 +91,22 @@ class SecondCopy:
                     if transfer := sender.send(message):
                         transfers[transfer] = sender
                     continue
-                if (left := end - time.monotonic()) <= 0:
+                if (left := min(end, self._latest_end) - time.monotonic()) <= 0:
                     text = "timed out copying the message to a second host"
                     raise OutcomeUnknown(text, subject=message.id, remedy="try again, which holds it only once")
-                for transfer in wait(transfers, min(seconds, left), FIRST_COMPLETED).done:
+                # The last limit makes this wake up in time if `prepare_to_stop` is called meanwhile.
+                seconds = min(seconds, left, limits.QUARANTINE_HOLD_SECONDS)
+                for transfer in wait(transfers, seconds, FIRST_COMPLETED).done:
                     if transfer.result():
                         return
                     del transfers[transfer]
         finally:
             for transfer in transfers:
                 transfer.cancel()
+
+    def prepare_to_stop(self) -> None:
+        """End every `make` within a hold's usual deadline from now, because a stopping node waits for its holds."""
+        self._latest_end = min(self._latest_end, time.monotonic() + limits.QUARANTINE_HOLD_SECONDS)
 
     def serve(self, stream: Stream) -> None:
         """Store the messages that a member sends, until the stream is idle or closed. Runs on the stream's thread."""
