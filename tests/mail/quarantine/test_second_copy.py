@@ -116,6 +116,29 @@ def test_stop_does_not_wait_for_the_long_deadline_of_a_slow_copy(
             sending.result(PATIENCE_SECONDS)
 
 
+@pytest.mark.parametrize("kind", [second_copy.COPY_STREAM, "unknown to 2.0"])
+def test_hold_is_not_acknowledged_because_its_own_node_has_ended_the_transfers(
+    kind: str, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
+) -> None:
+    monkeypatch.setattr(extension, "COPY_STREAM", kind)
+    monkeypatch.setattr(only_copies, "HAND_OVER_SECONDS", 0.0)
+    cluster, hung_disks = map(request.getfixturevalue, ("cluster", "hung_disks"))
+    hung_disks.update(held_mail(cluster[number]).store.folder for number in (1, 2))
+    senders = held_mail(cluster[0]).second_copy._senders_by_preference()
+    with ThreadPoolExecutor(1) as pool:
+        holding = pool.submit(hold, cluster[0], message("on its way"))
+        eventually(lambda: all(each.silence() for each in senders), what="a transfer to both other hosts")
+        cluster.stop(0)
+        with pytest.raises(OutcomeUnknown):
+            holding.result(PATIENCE_SECONDS)
+
+
+def test_stopping_host_without_members_finishes_its_holds(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, **HOLDING) as one:
+        held_mail(one[0]).second_copy.prepare_to_stop()
+        assert one[0].quarantine.describe(hold(one[0], message("the last one")))
+
+
 def test_hold_goes_on_with_an_alarm_if_no_other_host_takes_the_copy(
     cluster: Cluster, hung_disks: set[Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -46,6 +46,7 @@ _IDLE_SECONDS: Final = 300.0
 """How long a host keeps a stream open for the next message."""
 _POLL_SECONDS: Final = 0.05
 """Shortest pause between the questions to a member of 2.0. The pause grows with the time spent waiting."""
+_REMEDY: Final = "try again, which holds it only once"
 
 
 class NewMessage(NamedTuple):
@@ -75,9 +76,11 @@ class SecondCopy:
         """Return once another host has the message on its disk, or each of them has failed or hangs.
 
         In the latter case, `OnlyCopies` raises the alarm. Raises `OutcomeUnknown` if a transfer is still making
-        progress at the monotonic time `end`, or at the time that `prepare_to_stop` has set.
+        progress at the monotonic time `end`, or if the node is stopping and no linked member has taken the message.
         """
         untried = self._senders_by_preference()
+        if not untried:
+            return
         patience = SILENCE_SECONDS + len(message.content) / _SLOW_DISK_BYTES_PER_SECOND
         transfers: dict[Future[bool], _Sender] = {}
         try:
@@ -86,14 +89,14 @@ class SecondCopy:
                 seconds = (HEDGE_SECONDS if untried else patience) - silence
                 if seconds <= 0:
                     if not untried:
-                        return
+                        break
                     sender = untried.pop(0)
                     if transfer := sender.send(message):
                         transfers[transfer] = sender
                     continue
                 if (left := min(end, self._latest_end) - time.monotonic()) <= 0:
                     text = "timed out copying the message to a second host"
-                    raise OutcomeUnknown(text, subject=message.id, remedy="try again, which holds it only once")
+                    raise OutcomeUnknown(text, subject=message.id, remedy=_REMEDY)
                 # The last limit makes this wake up in time if `prepare_to_stop` is called meanwhile.
                 seconds = min(seconds, left, limits.QUARANTINE_HOLD_SECONDS)
                 for transfer in wait(transfers, seconds, FIRST_COMPLETED).done:
@@ -103,6 +106,10 @@ class SecondCopy:
         finally:
             for transfer in transfers:
                 transfer.cancel()
+        # The stop itself may have ended the transfers, and the members cannot fetch from a stopped node later.
+        if self._latest_end < math.inf:
+            text = "the node is closing, and no second host has the message"
+            raise OutcomeUnknown(text, subject=message.id, remedy=_REMEDY)
 
     def prepare_to_stop(self) -> None:
         """End every `make` within a hold's usual deadline from now, because a stopping node waits for its holds."""
