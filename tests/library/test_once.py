@@ -8,6 +8,8 @@ import hashlib
 import itertools
 import multiprocessing
 import os
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -376,6 +378,11 @@ def test_retry_gets_the_outcome_of_the_same_change_or_an_error(
         with once(name):
             assert CHANGES[change](other, f"{name}-anna") == first
     assert (Runs(host).get(f"{name}-ben"), host.config.get(f"{name}-ben")) == (0, None)
+
+
+def test_fingerprint_compares_no_bytes_with_strings() -> None:
+    program = "from raftcluster.internal.retries.fingerprints import fingerprint; fingerprint({b'key': 1}, 0)"
+    subprocess.run([sys.executable, "-bb", "-c", program], check=True)
 
 
 def set_in_a_batch(quotas: Dict, key: str, quota: object) -> object:

@@ -104,7 +104,7 @@ def _digest(value: object, known: dict[int, tuple[object, bytes]]) -> bytes:
         case list() | tuple():
             content = b"list " + b"".join([_digest(item, known) for item in value])
         case Mapping():
-            pairs = [_digest(pair, known) for pair in value.items() if pair[0] != NOTE_KEY]
+            pairs = [_digest(pair, known) for pair in value.items() if not _is_note(pair[0])]
             content = b"dict " + b"".join(sorted(pairs))
         case Set():
             content = b"set " + b"".join(sorted([_digest(item, known) for item in value]))
@@ -115,3 +115,7 @@ def _digest(value: object, known: dict[int, tuple[object, bytes]]) -> bytes:
     digest = blake2b(content, digest_size=FINGERPRINT_BYTES - 1).digest()
     known[id(value)] = value, digest  # The reference keeps the id from being reused.
     return digest
+
+
+def _is_note(key: object) -> bool:
+    return isinstance(key, str) and key == NOTE_KEY  # Under `python -bb`, comparing bytes with a string raises.
