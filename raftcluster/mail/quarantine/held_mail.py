@@ -100,7 +100,7 @@ class HeldMail:
         self.store = MessageStore(folder, size)
         self.unacknowledged = Unacknowledged(self.store)
         self.copies = Copies(context.host, context.links, context.local, self.store, self._join_times)
-        self.second_copy = SecondCopy(context.links, self.copies)
+        self.second_copy = SecondCopy(context.links, self.copies, self._handover)
         self._only_copies = OnlyCopies(context.host.id, self._join_times, self.store, self.copies)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
         self._naming = IdLocks()

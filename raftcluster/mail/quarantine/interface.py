@@ -62,6 +62,7 @@ class QuarantineInterface(ABC):
 
         Raises:
             QuarantineFull: The quarantine is full. Answer the SMTP client with 451, so that it keeps the message.
+            OutcomeUnknown: No second host had the message at the deadline, or when this one stopped. Answer with 451.
             Refusal: The node stores no messages.
             Rejected: The envelope has no recipient, or an argument is invalid.
         """

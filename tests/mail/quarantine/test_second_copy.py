@@ -133,6 +133,18 @@ def test_hold_is_not_acknowledged_because_its_own_node_has_ended_the_transfers(
             holding.result(PATIENCE_SECONDS)
 
 
+def test_hold_goes_on_if_the_next_node_of_its_host_can_make_the_copies(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in (1, 2):
+        held_mail(cluster[number]).store.limit = 1
+    storage = held_mail(cluster[0])
+    with monkeypatch.context() as patch:
+        patch.setattr(type(storage._handover), "is_changing", True)
+        storage.second_copy.prepare_to_stop()
+    assert cluster[0].quarantine.describe(hold(cluster[0], message("before a restart")))
+
+
 def test_stopping_host_without_members_finishes_its_holds(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, **HOLDING) as one:
         held_mail(one[0]).second_copy.prepare_to_stop()

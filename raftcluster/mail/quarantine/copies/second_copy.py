@@ -28,6 +28,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.copies.copies import CHUNK_BYTES, Copies
+from raftcluster.transport.handover import Handover
 
 COPY_STREAM: Final = "quarantine-copy"
 COPY_STREAMS: Final = 64
@@ -63,20 +64,22 @@ class NewMessage(NamedTuple):
 class SecondCopy:
     """Sends this host's new messages to another host, and stores those that others send. Thread-safe."""
 
-    def __init__(self, links: MemberLinks, copies: Copies) -> None:
+    def __init__(self, links: MemberLinks, copies: Copies, handover: Handover) -> None:
         self._links = links
         self._copies = copies
+        self._handover = handover
         self._lock = threading.Lock()
         # By member id and process, so that a restarted member does not count as hung.
         self._senders: dict[tuple[str, str], _Sender] = {}
         self._is_closed = False
         self._latest_end = math.inf
+        self._is_host_stopping = False
 
     def make(self, message: NewMessage, end: float) -> None:
         """Return once another host has the message on its disk, or each of them has failed or hangs.
 
         In the latter case, `OnlyCopies` raises the alarm. Raises `OutcomeUnknown` if a transfer is still making
-        progress at the monotonic time `end`, or if the node is stopping and no linked member has taken the message.
+        progress at the monotonic time `end`, or if the host is stopping and no linked member has taken the message.
         """
         untried = self._senders_by_preference()
         if not untried:
@@ -106,14 +109,15 @@ class SecondCopy:
         finally:
             for transfer in transfers:
                 transfer.cancel()
-        # The stop itself may have ended the transfers, and the members cannot fetch from a stopped node later.
-        if self._latest_end < math.inf:
+        # The stop itself may have ended the transfers, and the members cannot fetch from a stopped host later.
+        if self._is_host_stopping:
             text = "the node is closing, and no second host has the message"
             raise OutcomeUnknown(text, subject=message.id, remedy=_REMEDY)
 
     def prepare_to_stop(self) -> None:
         """End every `make` within a hold's usual deadline from now, because a stopping node waits for its holds."""
         self._latest_end = min(self._latest_end, time.monotonic() + limits.QUARANTINE_HOLD_SECONDS)
+        self._is_host_stopping = not self._handover.is_changing  # The next node would take care of the copies.
 
     def serve(self, stream: Stream) -> None:
         """Store the messages that a member sends, until the stream is idle or closed. Runs on the stream's thread."""
