@@ -58,6 +58,8 @@ PAUSE_SECONDS = 120.0
 """Within which the others have cut their logs behind a node that stands still."""
 UNDER_WAY = 50
 """Entries that a node may still have got between its last word and its stop."""
+PAUSE_ATTEMPTS = 3
+"""A paused node may find more than `UNDER_WAY` entries in its sockets, and then needs no snapshot."""
 SETTLE_SECONDS = 120.0
 SNAPSHOT_SENT = " rows as of entry "
 
@@ -128,7 +130,7 @@ class Soak:
             if number % REPORT_SAMPLES == 0:
                 self._report()
             if number * every // pauses > (number - 1) * every // pauses:
-                self._stand_still(self._cluster.nodes[self.events["pauses"] % NODES])
+                self._cause_snapshot(self._cluster.nodes[self.events["pauses"] % NODES])
             elif (number - 1) * every // rotations > (number - 2) * every // rotations:  # one sample later
                 self._rotate()
         for load in self.loads:
@@ -158,8 +160,22 @@ class Soak:
             print(f"{row['at']:6.0f} s {name}: {text} (above a million: KiB), ring entries {row['ring entries']:,}")
         print(f"       {dict(asked)} {dict(self.events)}", flush=True)
 
+    def _cause_snapshot(self, node: Served) -> None:
+        """Pause a node until it gets a snapshot.
+
+        A snapshot also drops the old versions of rows from a node's runs. Two quarters are therefore comparable only if
+        the node gets its snapshots at the same intervals in both.
+        """
+        sent = self.snapshots()
+        for _ in range(PAUSE_ATTEMPTS):
+            self._stand_still(node)
+            if self.snapshots() > sent:
+                break
+        self.events["pauses"] += 1
+        self.events["snapshots"] = self.snapshots()
+
     def _stand_still(self, node: Served) -> None:
-        """Pause a node until the others have dropped the entries that it lacks, so that it needs a snapshot."""
+        """Pause a node until the others have dropped the entries that it lacks, and let it catch up."""
         others = [other for other in self._cluster.nodes if other is not node]
         applied = self._applied(node)
 
@@ -177,8 +193,6 @@ class Soak:
             node.resume()
         reached = self._applied(others[0])
         eventually(lambda: self._applied(node) >= reached, SETTLE_SECONDS, f"{node.name} has caught up")
-        self.events["pauses"] += 1
-        self.events["snapshots"] = self.snapshots()
 
     def snapshots(self) -> int:
         """Return the number of snapshots that the nodes report having sent."""
@@ -216,7 +230,7 @@ def problems(soak: Soak, found: list[growth.Change]) -> list[str]:
     ]
     if soak.events["rotations"] < ROTATIONS - 1:
         texts.append(f"only {soak.events['rotations']} rotations")
-    if soak.snapshots() < PAUSES // 2:
+    if soak.snapshots() < PAUSES:
         texts.append(f"only {soak.snapshots()} snapshots")
     return texts
 
