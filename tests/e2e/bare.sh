@@ -44,6 +44,8 @@ debootstrap --variant=minbase bookworm "$work/base" "$(mirror)" >"$work/log" 2>&
 copy_package_settings "$work/base"
 copy_python "$work/base"
 package_variables >"$work/environment"
+# The copy of Python would look for time zones where the original is installed.
+echo PYTHONTZPATH=/usr/share/zoneinfo >>"$work/environment"
 copy_project "$checkout" "$work/base/root/project"
 chroot "$work/base" useradd --uid $user --create-home guest
 cp -R "$work/base/root/project" "$work/base/home/guest/project"
