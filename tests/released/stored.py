@@ -220,8 +220,7 @@ def _use_features(node: Node, folder: Path) -> None:
 def _log_spf_result(node: Node) -> None:
     """Log a deferral with an SPF result. A check finds none by itself, because the recorders run without DNS."""
     verdict = node.greylist.check(**MAIL["deferred"])
-    decided = getattr(node.maillog, "_decided", None) or node.maillog._backend.decided  # 2.0 has no backend.
-    decided(Mail(**MAIL["deferred"]), verdict, "api", "softfail")
+    node.maillog._backend.decided(Mail(**MAIL["deferred"]), verdict, "api", "softfail")
 
 
 def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
