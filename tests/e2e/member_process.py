@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.released import member
 from tests.released.member import SECONDS
-from tests.released.releases import NEWEST, environment
+from tests.released.releases import PREDECESSOR, environment
 from tests.support.children import Child
 from tests.support.helpers import eventually
 from tests.support.smtp_server import SmtpServer
@@ -25,7 +25,7 @@ class Process:
         self.path, self.name, self.port = path, path.name, port
         self.postfix: SmtpServer | None = None
         """The receiver of released mail. With one, the member also has objects, shared tables and a quarantine."""
-        self.release = NEWEST
+        self.release = PREDECESSOR
         """Its objects are those of a program for this release."""
         self.verdicts: list[str] = []
         self.children: list[Child] = []

@@ -16,7 +16,7 @@ from raftcluster.internal import limits
 from tests.chaos.failover import TARGET_SECONDS
 from tests.chaos.network import Line
 from tests.e2e.providers import Providers, all_apart, median_seconds, one_far, unchecked
-from tests.released.releases import NEWEST
+from tests.released.releases import PREDECESSOR
 
 pytestmark = pytest.mark.nightly(part="links")
 
@@ -97,7 +97,7 @@ def test_partial_upgrade_does_not_slow_down_mail_checks(
     providers: Providers, installed: Callable[[str], Path], upgraded: tuple[int, ...]
 ) -> None:
     for node in providers.nodes.values():
-        node.release = installed(NEWEST)
+        node.release = installed(PREDECESSOR)
     providers.form()
     providers.move(all_apart(FAR_SECONDS))
     released = providers.check(ALL, per_second=10, count=600)
@@ -105,7 +105,7 @@ def test_partial_upgrade_does_not_slow_down_mail_checks(
     for number in upgraded:
         providers.nodes[number].release = None
     providers.move(all_apart(FAR_SECONDS))
-    assert {host for host in ALL if NEWEST not in providers.nodes[host].output_of("--version")} == set(upgraded)
+    assert {host for host in ALL if PREDECESSOR not in providers.nodes[host].output_of("--version")} == set(upgraded)
     term = providers.term(1)
     mixed = providers.check(ALL, per_second=10, count=600)
     ratios = [median_seconds(mixed, host) / median_seconds(released, host) for host in ALL]

@@ -16,7 +16,7 @@ from raftcluster.internal.host import PRODUCT
 from tests.e2e.member_process import MARKS, Process
 from tests.released import held_mail, releases
 from tests.released.member import SECONDS
-from tests.released.releases import NEWEST
+from tests.released.releases import PREDECESSOR
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 from tests.support.program import FEATURE_OF, FEATURES
@@ -25,7 +25,7 @@ from tests.support.smtp_server import SmtpServer
 
 @pytest.fixture
 def released(installed: Callable[[str], Path]) -> Path:
-    return installed(NEWEST)
+    return installed(PREDECESSOR)
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def has_all_mail_logs(node: Process) -> bool:
 def test_cluster_survives_a_rolling_upgrade_from_the_newest_release(
     nodes: list[Process], postfix: SmtpServer, released: Path
 ) -> None:
-    features = releases.features(NEWEST)
+    features = releases.features(PREDECESSOR)
     for node in nodes:
         node.postfix = postfix
     mx1, mx2, mx3 = nodes
@@ -155,7 +155,7 @@ def test_release_joins_a_new_cluster_only_if_it_has_all_features(nodes: list[Pro
     mx1.do("init")
     mx1.do("open")
     assert {*mx1.do("enabled")} == {*FEATURES}
-    if {*FEATURES} <= {*releases.features(NEWEST)}:
+    if {*FEATURES} <= {*releases.features(PREDECESSOR)}:
         mx2.join(mx1, released, voters=2)
         mx2.do("use", next(MARKS))
         mx2.do("call", "members.prefer", [mx1.name])

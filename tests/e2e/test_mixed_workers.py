@@ -13,7 +13,7 @@ import pytest
 
 import raftcluster
 from tests.e2e.gateways import PROGRAMS, WithWorkers, socket_of
-from tests.released.releases import NEWEST, environment
+from tests.released.releases import PREDECESSOR, environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
@@ -27,7 +27,7 @@ class DowngradableWithWorkers(Downgradable, WithWorkers):
 
 @pytest.fixture(scope="module")
 def released(installed: Callable[[str], Path]) -> Path:
-    return installed(NEWEST)
+    return installed(PREDECESSOR)
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def restart(node: Downgradable, code: Path) -> None:
     node.stop()
     node.code = code
     node.start()
-    product = f"raftcluster/{raftcluster.__version__ if code == ROOT else NEWEST}"
+    product = f"raftcluster/{raftcluster.__version__ if code == ROOT else PREDECESSOR}"
     eventually(lambda: node.client.status()["members"][0]["product"] == product, SECONDS, f"the node is {product}")
 
 

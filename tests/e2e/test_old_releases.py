@@ -20,7 +20,6 @@ from raftcluster.lifecycle.forming import protocol
 from raftcluster.lifecycle.forming.roster import Roster
 from tests.e2e.member_process import MARKS, Process
 from tests.released.member import SECONDS
-from tests.released.releases import NEWEST
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 from tests.support.program import FEATURES
@@ -101,7 +100,7 @@ def test_upgrading_cluster_refuses_an_old_joiner_and_admits_one_of_2_0(
     nodes: list[Process], installed: Installed
 ) -> None:
     mx1, mx2, mx3 = nodes
-    form([mx1], installed(NEWEST))
+    form([mx1], installed("2.0.1"))
     mx2.join(mx1, ROOT, voters=2)
 
     mx3.launch(installed("1.0.0"))
@@ -109,7 +108,7 @@ def test_upgrading_cluster_refuses_an_old_joiner_and_admits_one_of_2_0(
     assert "mx3 cannot join: it runs raftcluster/1.0.0, which is older than 2.0" in message
     assert mx2.do("has_voters", 2)
 
-    mx3.join(mx2, installed(NEWEST), voters=3)
+    mx3.join(mx2, installed("2.0.1"), voters=3)
 
 
 def test_member_of_2_0_that_first_joined_as_an_old_release_can_rejoin(
@@ -120,12 +119,12 @@ def test_member_of_2_0_that_first_joined_as_an_old_release_can_rejoin(
     form(nodes, installed("1.0.0"))
     for node in nodes:
         node.stop()
-        start([node], installed(NEWEST))
+        start([node], installed("2.0.1"))
     mx2.stop()
     start([mx2], ROOT)
     mx3.stop()
 
-    mx3.launch(installed(NEWEST))
+    mx3.launch(installed("2.0.1"))
     mx3.do("rejoin", mx2.port)
     mx3.do("open")
     mx3.wait_for_voters(3)

@@ -17,7 +17,7 @@ import pytest
 
 from raftcluster import MissingPrivilege, Unavailable
 from tests.mail.quarantine.single_host import MESSAGE, send
-from tests.released.releases import NEWEST, environment
+from tests.released.releases import PREDECESSOR, environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
@@ -82,7 +82,7 @@ def start(tmp_path: Path, installed: Code) -> Iterator[Callable[[str], Host]]:
         yield lambda release: Host(tmp_path, code, release, running)
 
 
-@pytest.mark.parametrize(("client", "node"), [(NEWEST, CURRENT), (CURRENT, NEWEST)])
+@pytest.mark.parametrize(("client", "node"), [(PREDECESSOR, CURRENT), (CURRENT, PREDECESSOR)])
 def test_clients_and_nodes_of_the_newest_release_work_with_this_version(
     start: Callable[[str], Host], client: str, node: str
 ) -> None:
@@ -97,7 +97,7 @@ def test_clients_and_nodes_of_the_newest_release_work_with_this_version(
 
 
 def test_malware_is_released_only_on_request_at_a_node_of_the_newest_release(start: Callable[[str], Host]) -> None:
-    host = start(NEWEST)
+    host = start(PREDECESSOR)
     with smtplib.LMTP("127.0.0.1", host.lmtp_port, local_hostname="mx1", timeout=SECONDS) as client:
         client.ehlo()
         reply, _ = send(client, b"X-Virus-Status: Infected\r\n" + MESSAGE)

@@ -19,7 +19,6 @@ from raftcluster.internal.version import VERSION
 from tests.e2e.installed import BuiltRelease, build_release, unit_property
 from tests.e2e.machines import Machine, debian
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, SshSite, bare, changed, traces
-from tests.released.releases import NEWEST
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
@@ -27,6 +26,8 @@ from tests.support.made_once import MakeOnce
 
 pytestmark = pytest.mark.nightly(part="setups")
 
+RELEASE_2_0 = "2.0.1"
+"""The last release that runs on the Python of Debian 12."""
 NEWER_VERSION = "99.0"
 NEWER = f"raftcluster/{NEWER_VERSION}"
 POLICY_PORT = 10023
@@ -397,7 +398,7 @@ def test_hosts_older_than_2_0_are_upgraded_only_once_all_are_stopped(tmp_path: P
 
 @pytest.fixture(scope="module")
 def released(make_once: MakeOnce) -> BuiltRelease:
-    return BuiltRelease(make_once("built-release", partial(build_release, NEWEST)))
+    return BuiltRelease(make_once("built-release", partial(build_release, RELEASE_2_0)))
 
 
 def assert_upgraded(site: SshSite, upgrade: Upgrade) -> None:
@@ -435,7 +436,7 @@ def set_up_released(site: SshSite, released: BuiltRelease) -> None:
 
 
 @pytest.mark.timeout(1200)
-def test_push_upgrades_the_newest_release_under_mail(tmp_path: Path, artefact: Path, released: BuiltRelease) -> None:
+def test_push_upgrades_2_0_under_mail(tmp_path: Path, artefact: Path, released: BuiltRelease) -> None:
     with bare(tmp_path, 3, 3, systemd=3, roots=[debian("bookworm", "python")] * 3) as site:
         set_up_released(site, released)
         first = site.machines[0]
@@ -447,8 +448,8 @@ def test_push_upgrades_the_newest_release_under_mail(tmp_path: Path, artefact: P
         broken = changed(artefact, tmp_path / "broken", "raftcluster/cli/entry.py", "def run(", BROKEN_SERVE)
         code, told, said = push(broken)
         assert (code, told["hosts"][0]["undone"]) == (17, True), said
-        eventually(partial(is_member_of_version, first, NEWEST), what="mx1 is rolled back")
-        for folder, version in ((artefact, VERSION), (released.artefact, NEWEST)):
+        eventually(partial(is_member_of_version, first, RELEASE_2_0), what="mx1 is rolled back")
+        for folder, version in ((artefact, VERSION), (released.artefact, RELEASE_2_0)):
             code, _, said = push(folder)
             assert code == 0, said
             assert is_member_of_version(first, version)
@@ -457,7 +458,7 @@ def test_push_upgrades_the_newest_release_under_mail(tmp_path: Path, artefact: P
 
 
 @pytest.mark.timeout(1200)
-def test_package_upgrades_the_newest_release_under_mail(tmp_path: Path, package: Path, released: BuiltRelease) -> None:
+def test_package_upgrades_2_0_under_mail(tmp_path: Path, package: Path, released: BuiltRelease) -> None:
     with bare(tmp_path, 3, 3, systemd=3, roots=[debian("bookworm", "python")] * 3) as site:
 
         def install(machine: Machine, file: Path) -> str:

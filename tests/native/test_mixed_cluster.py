@@ -11,7 +11,7 @@ import pytest
 
 from raftcluster import native
 from tests.mail.weeks.compared.senders import draw_senders
-from tests.released.releases import NEWEST, install
+from tests.released.releases import PREDECESSOR, install
 from tests.support.helpers import SEED, eventually
 from tests.support.policy_client import PolicyClient
 from tests.support.served import SECONDS, Downgradable, Served, ServedCluster
@@ -92,7 +92,7 @@ def test_cluster_with_the_newest_release_is_consistent_after_a_week_of_mail(tmp_
         released = cluster.grow()
         eventually(cluster.settled, SECONDS, "one generation")
         released.stop()
-        released.code = install(NEWEST, tmp_path / "release")
+        released.code = install(PREDECESSOR, tmp_path / "release")
         released.start()
         first = cluster.nodes[0].client
         first.greylist.configure({"window": 8 * HOUR, "life": 72 * HOUR, "auto_allow": 0})

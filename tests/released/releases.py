@@ -10,12 +10,18 @@ import sys
 import tomllib
 from pathlib import Path
 
+import raftcluster
 from tests.support.checkout import ROOT, git
 
 COMMITS: dict[str, str] = tomllib.loads(Path(__file__).with_name("releases.toml").read_text())
 """The name of each release and its commit, oldest first."""
 RELEASES = tuple(COMMITS)
 *_, PREVIOUS, NEWEST = RELEASES
+PREDECESSOR = PREVIOUS if raftcluster.__version__ == NEWEST else NEWEST
+"""The release that the tests run beside this version, and upgrade from.
+
+Until the version is raised after a release, the newest release is this version, and a comparison would show nothing.
+"""
 
 
 def before(release: str) -> tuple[str, ...]:

@@ -165,7 +165,7 @@ class LongDeadlineServed(Served):
 class Downgradable(Served):
     """A node that supports only the features of `release`, which can take its place as in the middle of an upgrade."""
 
-    release = releases.NEWEST
+    release = releases.PREDECESSOR
 
     def command(self) -> list[str]:
         words = super().command()

@@ -231,11 +231,11 @@ def test_cluster_greylists_and_survives_a_kill_and_a_recreated_node(cluster, mai
 
 def test_upgrade_from_the_last_release_leaves_no_mail_unchecked(machine, mail_servers, network):
     build = printed("Upgrade the containers", "podman-compose build")
-    update_checkout(machine, releases.NEWEST)
+    update_checkout(machine, releases.PREDECESSOR)
     machine.run(f"podman tag {BASE} {base_of(root_of(machine))}")
     machine.build(build)
     start_cluster(machine)
-    assert {version_of(machine, node) for node in NODES} == {releases.NEWEST}
+    assert {version_of(machine, node) for node in NODES} == {releases.PREDECESSOR}
     product_learns_of_change(machine, "6.5")
     servers = [network.address(1), network.address(2), start_postfix_container(machine, network)]
 

@@ -10,7 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.released.releases import NEWEST, environment, extract
+from tests.released.releases import PREDECESSOR, environment, extract
 from tests.support.checkout import ROOT
 
 _TESTS = ("tests/examples", "tests/e2e/test_web_service.py")
@@ -38,10 +38,10 @@ def assert_pass(folder: Path, keywords: str) -> None:
     shutil.copytree(ROOT / "tests", folder / "tests", ignore=shutil.ignore_patterns("examples", "__pycache__"))
     for name in ("raftcluster", "pyproject.toml"):
         (folder / name).symlink_to(ROOT / name)
-    extract(NEWEST, folder, *_PROGRAMS, *_TESTS)
+    extract(PREDECESSOR, folder, *_PROGRAMS, *_TESTS)
     # The manifests for Kubernetes use no library, and their tests need the packages of another nightly part.
     (folder / "tests/examples/test_manifests.py").unlink(missing_ok=True)
-    for name, released, upgraded in _UPGRADE_STEPS.get(NEWEST, []):
+    for name, released, upgraded in _UPGRADE_STEPS.get(PREDECESSOR, []):
         file = folder / name
         assert released in file.read_text(), f"{name} has no {released}"
         file.write_text(file.read_text().replace(released, upgraded))

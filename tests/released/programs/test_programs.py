@@ -9,19 +9,21 @@ import pytest
 from tests.released.programs import own_tests
 from tests.released.programs.keeping_data import PROGRAMS
 from tests.released.programs.pauses import assert_same_output
-from tests.released.releases import NEWEST, install
+from tests.released.releases import PREDECESSOR, install
 
 pytestmark = pytest.mark.nightly(part="releases")
 
 RELEASED = [
-    name for name, program in PROGRAMS.items() if program.new_after != NEWEST and program.last_in in (None, NEWEST)
+    name
+    for name, program in PROGRAMS.items()
+    if program.new_after != PREDECESSOR and program.last_in in (None, PREDECESSOR)
 ]
 """A program is added before its first release is recorded, and runs from then on."""
 
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return install(NEWEST, tmp_path_factory.mktemp("released"))
+    return install(PREDECESSOR, tmp_path_factory.mktemp("released"))
 
 
 @pytest.mark.parametrize("name", RELEASED)

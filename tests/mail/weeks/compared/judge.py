@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.mail.weeks.compared.wording import in_current_words
-from tests.released.releases import NEWEST, environment, install
+from tests.released.releases import PREDECESSOR, environment, install
 from tests.support.checkout import ROOT
 from tests.support.helpers import SEED
 
-RELEASE = NEWEST
+RELEASE = PREDECESSOR
 """The release whose verdicts the checkout must match. An older one would differ in each result corrected since."""
 CACHE = ROOT / "build" / "weeks"
 PLAYER_FILES = ("tests/mail/weeks", "tests/mail/greylist/importers")
