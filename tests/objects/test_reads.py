@@ -7,6 +7,7 @@ import threading
 from collections import Counter as Tally
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from time import monotonic
 
 import pytest
 
@@ -162,7 +163,10 @@ def test_bounded_staleness_read_rejects_stale_state(cluster):
     follower = (cluster.leader() + 1) % 3
     node = cluster[follower]
     cluster.partition([follower])
+    cut_at = monotonic()
     try:
+        # A round trip just before the cut can prove that the state is younger than the node's estimate.
+        eventually(lambda: monotonic() - cut_at > 0.05)
         eventually(lambda: node._runtime.call(lambda replica: replica.queries.staleness()) > 0.05)
         eventually(lambda: node._objects._try_get("pair", b"rows\0sfirst", None))
         assert node._objects._try_get("pair", b"rows\0sfirst", 0.05) is None
