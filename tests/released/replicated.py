@@ -268,10 +268,11 @@ def _is_guard(node: ast.AST, declared: set[str]) -> bool:
 
 
 def _declared_in(place: str, additions: set[str]) -> set[str]:
-    """The names of those `additions` that are to the machines of this module's package."""
+    """The names of those `additions` that are to the machines of this module's package, or to all machines."""
     packages = {each.name: type(each).__module__.split(".") for each in all_machines()}
     own = [each.split() for each in additions if place.partition(".")[0] in packages.get(each.split()[0], ())]
-    return {words[-1].replace("-", "_") for words in own}
+    names = {words[-1].replace("-", "_") for words in own}
+    return names | {"has_strict_guarantees"} if "engine rule strict-guarantees" in additions else names
 
 
 def _is_code(statement: ast.stmt) -> bool:

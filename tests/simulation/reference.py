@@ -143,6 +143,7 @@ class Reference:
             stamp = max(stamp, int.from_bytes(command[1:9], "big"))
             self._confinement.has_safe_defaults = self._is_enabled("raftcluster.safe-defaults")
             self._confinement.has_consistent_results = self._is_enabled("raftcluster.consistent-results")
+            self._confinement.has_strict_guarantees = self._is_enabled("raftcluster.strict-guarantees")
             with self._confinement:
                 change = self._apply_operations(index, unpack(command[9:]), stamp)
         self.entries.append(entry)

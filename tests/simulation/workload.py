@@ -15,6 +15,7 @@ from raftcluster.codec import pack
 from raftcluster.consensus.operations import Operation
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.host import ChosenId, fingerprint_of
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS, SAFE_DEFAULTS, STRICT_GUARANTEES
 from raftcluster.mail.greylist.machine.check import HEAD, command
 from raftcluster.mail.greylist.machine.record import node_label
 from tests.long.fuzz.surfaces.cluster import GENESIS
@@ -389,7 +390,7 @@ class BatchWorkload(Workload):
 
     def _enable(self) -> None:
         if not self.is_healed and self._checker.reference.view("cluster").get("facts", b"enabled") is None:
-            features = ["raftcluster.consistent-results", "raftcluster.id-per-command", "raftcluster.safe-defaults"]
+            features = [CONSISTENT_RESULTS, "raftcluster.id-per-command", SAFE_DEFAULTS, STRICT_GUARANTEES]
             self._submit("cluster", [GENESIS, ["report", "id-1", "mta/1", features]])
             self._scheduler.after(0.5, self._enable)
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from raftcluster import Node
-from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS, SAFE_DEFAULTS
+from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS, SAFE_DEFAULTS, STRICT_GUARANTEES
 from raftcluster.membership.state.features import Feature
 from tests.support.program import FEATURE_TABLES, FEATURES
 
@@ -30,6 +30,8 @@ def older_version(*lacking: str) -> Iterator[None]:
     """
     if SAFE_DEFAULTS in lacking:  # No release has the later rules without the earlier ones.
         lacking += (CONSISTENT_RESULTS,)
+    if CONSISTENT_RESULTS in lacking:
+        lacking += (STRICT_GUARANTEES,)
     with pytest.MonkeyPatch.context() as patch:
         for table in FEATURE_TABLES:
             patch.setattr(

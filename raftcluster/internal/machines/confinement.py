@@ -7,7 +7,8 @@ Two rules hold on the thread that runs such code:
 * The code cannot hide a fault of this host. The tables report their faults to `note_fault`, so that the node learns of
   a fault even if the code catches the exception.
 
-The code can also ask `has_safe_defaults` and `has_consistent_results` which rules apply at its position in the log.
+The code can also ask `has_safe_defaults`, `has_consistent_results` and `has_strict_guarantees` which rules apply at its
+position in the log.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class Confinement:
     Reusable, but not reentrant.
     """
 
-    __slots__ = ("_outer", "fault", "has_consistent_results", "has_safe_defaults", "is_read")
+    __slots__ = ("_outer", "fault", "has_consistent_results", "has_safe_defaults", "has_strict_guarantees", "is_read")
 
     def __init__(self, *, is_read: bool) -> None:
         self.is_read = is_read
@@ -44,6 +45,8 @@ class Confinement:
         """What the function `has_safe_defaults` returns in the block. The applier sets it between log entries."""
         self.has_consistent_results = True
         """Likewise for `has_consistent_results`."""
+        self.has_strict_guarantees = True
+        """Likewise for `has_strict_guarantees`."""
         self._outer: Confinement | None = None
 
     def __enter__(self) -> None:
@@ -97,6 +100,12 @@ def has_consistent_results() -> bool:
     """Like `has_safe_defaults`, for `raftcluster.consistent-results`. Without it, the rules of release 2.0 apply."""
     confinement = _thread.confinement
     return confinement is None or confinement.has_consistent_results
+
+
+def has_strict_guarantees() -> bool:
+    """Like `has_safe_defaults`, for `raftcluster.strict-guarantees`. Without it, the rules of release 3.0 apply."""
+    confinement = _thread.confinement
+    return confinement is None or confinement.has_strict_guarantees
 
 
 @contextmanager
