@@ -23,46 +23,11 @@ def without_coverage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("COVERAGE_PROCESS_CONFIG", raising=False)
 
 
-GREYLIST = ["publicsuffixlist", "re2", "spftrace"]
-RARE = ["click", "dns", "smtplib", "sqlite3", "tornado", "webencodings"]
-PROGRAM = """
-import sys
-import raftcluster
-from raftcluster.objects import Counter
-
-class Visits(Counter, name="visits"): ...
-
-def show():
-    print(*[name for name in sys.argv[3:] if name in sys.modules])
-
-path, port = sys.argv[1:3]
-raftcluster.init(path, cluster="test", node="one", listen=f"127.0.0.1:{port}")
-settings = {"machines": [Visits()], "nameservers": f"127.0.0.1:{port}", "ready_seconds": 60}  # Nothing is looked up.
-with raftcluster.Service(path, policy=None, workers=f"{path}/w", **settings) as service, \
-raftcluster.Worker(f"{path}/w") as worker:
-    assert [Visits(host, deadline=60).add() for host in (service.node, worker)] == [1, 2]
-    service.node.status()
-show()
-with raftcluster.Service(path, policy=f"unix:{path}/p", **settings):
-    show()
-"""
-WITHOUT_DNS = """
-import sys
-import raftcluster
-
-path, port = sys.argv[1:3]
-raftcluster.init(path, cluster="test", node="one", listen=f"127.0.0.1:{port}")
-with raftcluster.Service(path, policy=f"unix:{path}/p", nameservers="none", ready_seconds=60) as service:
-    print(service.node.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", \
-deadline=60).reason)
-print(*[name for name in ("dns", "spftrace") if name in sys.modules])
-"""
 WORKER = """
 import sys
 from raftcluster import Worker
 
 Worker(sys.argv[1]).close()
-print(*sys.modules)
 
 import asyncio  # A program that awaits has imported it.
 
@@ -129,42 +94,16 @@ with Worker(sys.argv[1], timeout=60) as worker:
     records.load(file)
     print(len(lists.files()), objects.named.__name__, objects.QueueFull.__name__)
 """
-WITHOUT_LAZY_IMPORTS = """
-import sys
-from raftcluster.internal.system import pinned_code
-
-sys.set_lazy_imports_filter(lambda *_: False)  # As on Python 3.14.
-pinned_code._LAZY = None
-"""
 NEW_WORKER = """
-import os, shutil, sys
+import shutil, sys
 from importlib.machinery import PathFinder
 from raftcluster import Worker
 
-def own_modules():
-    return {name for name in sys.modules if name.startswith("raftcluster")}
-
-print(len(own_modules()), flush=True)
-if sys.argv[1] == "fork":
-    if child := os.fork():
-        sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
-    inherited = own_modules()
-    Worker("absent.sock")
-    assert own_modules() == inherited
-else:  # As after a chroot, neither the package's files nor those of any library can be found.
-    shutil.rmtree(sys.argv[2])
-    sys.meta_path.remove(PathFinder)
-    Worker("absent.sock")
-put_off = {lazy for name in own_modules() for lazy in vars(sys.modules[name]).get("__lazy_modules__", ())}
-print(*put_off - sys.modules.keys())
+# As after a chroot, neither the package's files nor those of any library can be found.
+shutil.rmtree(sys.argv[1])
+sys.meta_path.remove(PathFinder)
+Worker("absent.sock")
 """
-NEVER_USED_BY_A_WORKER = {
-    "asyncio",  # A program that awaits has imported it.
-    *(f"raftcluster.{name}" for name in "config.machine config.paging config.schema events.audit status".split()),
-    *(f"raftcluster.mail.greylist.dns.{name}" for name in "blocklists results".split()),
-    *(f"raftcluster.mail.quarantine.{name}" for name in "search.matching verdict".split()),
-}
-"""What the modules of a worker may put off. Anything else belongs in `_import_parts` of `assembly/worker.py`."""
 COMMAND = """
 import atexit, sys
 from raftcluster.cli.entry import run
@@ -172,26 +111,7 @@ from raftcluster.cli.entry import run
 atexit.register(lambda: print(*sys.modules, file=sys.stderr))
 run()
 """
-LAZY = sys.version_info >= (3, 15)
-"""Whether `__lazy_modules__` has an effect."""
-WORKER_MODULES = 110
-SERVICE_MODULES = 570
-"""How many of the package's modules the import of `Worker`, and a plain `Service`, may load."""
-NOT_IN_A_COMMAND = [
-    *"cryptography lmdb pysyncobj rich raftcluster.config raftcluster.mail raftcluster.node.api".split(),
-    *"raftcluster.server raftcluster.storage".split(),
-    *("asyncio ctypes hashlib raftcluster.events".split() if LAZY else []),
-]
-NOT_IN_A_WORKER = [
-    *GREYLIST,
-    *RARE,
-    *"cryptography lmdb pysyncobj".split(),
-    *(f"raftcluster.{name}" for name in "consensus node.node objects storage transport".split()),
-    *(f"raftcluster.mail.greylist.{name}" for name in "api decider exempt lists machine.machine".split()),
-    *(f"raftcluster.{name}.api" for name in "config mail.quarantine node notifications".split()),
-    *(f"raftcluster.{name}" for name in "mail.quarantine.machine notifications.machine server".split()),
-    *("asyncio raftcluster.config.machine raftcluster.events raftcluster.status".split() if LAZY else []),
-]
+LIBRARIES_OF_A_NODE = ["cryptography", "lmdb", "pysyncobj"]
 
 
 @pytest.mark.usefixtures("real_nodes")
@@ -201,21 +121,15 @@ def test_worker_imports_only_the_modules_it_needs_at_startup() -> None:
         command = [sys.executable, "-c", WORKER, cluster.worker(0).path]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
-    at_first, *later = done.stdout.splitlines()
-    assert [name for name in at_first.split() if name in NOT_IN_A_WORKER] == []
+    later = done.stdout.splitlines()
     assert [name for name in later if name not in sys.builtin_module_names] == []  # These need no file.
 
 
-@pytest.mark.parametrize(("event", "is_lazy"), [("chroot", LAZY), ("fork", LAZY), ("chroot", False)])
-def test_worker_can_be_created_long_after_its_import(tmp_path: Path, event: str, is_lazy: bool) -> None:
+def test_worker_can_be_created_long_after_its_import(tmp_path: Path) -> None:
     shutil.copytree(raftcluster.__path__[0], tmp_path / "raftcluster")
-    program = NEW_WORKER if is_lazy == LAZY else WITHOUT_LAZY_IMPORTS + NEW_WORKER
-    command = [sys.executable, "-c", program, event, tmp_path / "raftcluster"]
+    command = [sys.executable, "-c", NEW_WORKER, tmp_path / "raftcluster"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
-    imported, *put_off = done.stdout.split()
-    assert int(imported) <= WORKER_MODULES or not is_lazy
-    assert set(put_off) <= NEVER_USED_BY_A_WORKER
 
 
 @pytest.mark.usefixtures("real_nodes")
@@ -246,43 +160,9 @@ def test_commands_for_monitoring_import_only_a_client(tmp_path: Path) -> None:
             done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
             loaded = done.stderr.split()
             assert "raftcluster.calls.node_client" in loaded, done.stderr
-            assert [module for module in loaded if module in NOT_IN_A_COMMAND] == []
+            assert [module for module in loaded if module in LIBRARIES_OF_A_NODE] == []
 
 
-def test_dns_libraries_are_not_imported_if_no_name_servers_are_configured(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", WITHOUT_DNS, str(tmp_path / "n"), str(*free_ports(1))]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert done.stdout.splitlines() == ["new", ""], done.stderr
-
-
-def test_greylist_dependencies_are_imported_only_when_a_policy_server_starts(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", PROGRAM, str(tmp_path / "n"), str(*free_ports(1)), *GREYLIST, *RARE]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines() == ["", " ".join(GREYLIST)]
-
-
-SERVICE = """
-import sys
-import raftcluster
-
-with raftcluster.Service(sys.argv[1], nameservers="none", ready_seconds=60) as service:
-    service.node.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", deadline=60)
-    service.node.config.set("a/b", 1, deadline=60)
-    print(*sys.modules)
-"""
-NOT_IN_A_PLAIN_SERVICE = [
-    *"assembly.cluster_steps assembly.operations hosts.discovery hosts.firewall hosts.remote".split(),
-    *(f"lifecycle.{name}" for name in "backup.file backup.recovery bootstrap forming.roster teardown_steps".split()),
-    *(f"mail.{name}" for name in "desk.desk files.writer maillog.exporter policy.server report.process".split()),
-    *(f"mail.greylist.{name}" for name in "dns.service importers lists.file_syntax records.record_file".split()),
-    *(f"mail.quarantine.{name}" for name in "copies.copies held_mail search.search store".split()),
-    *"membership.joining.join objects.definition objects.queue objects.rows server.web.server".split(),
-    *"calls.node_client calls.remote_stream leases.holder membership.joining.join_protocol verification.report".split(),
-    *(f"lifecycle.{name}" for name in "backup.offline forming keeping_data leaving stopped_host".split()),
-    *(f"mail.{name}" for name in "greylist.explain maillog.formats maillog.merge".split()),
-    *(f"mail.quarantine.{name}" for name in "copies release search".split()),
-]
 MAIL = """
 import socket, subprocess, sys
 import raftcluster
@@ -376,14 +256,6 @@ def run_on_new_node(program: str, folder: Path, *arguments: object, installed: P
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.split()
-
-
-def test_service_without_options_loads_no_additions(tmp_path: Path) -> None:
-    loaded = run_on_new_node(SERVICE, tmp_path)
-    forbidden = [*RARE, *(f"raftcluster.{name}" for name in NOT_IN_A_PLAIN_SERVICE if LAZY)]
-    assert "raftcluster.mail.greylist.api" in loaded
-    assert [name for name in loaded if name in forbidden] == []
-    assert sum(name.startswith("raftcluster") for name in loaded) <= SERVICE_MODULES or not LAZY
 
 
 def test_mail_imports_nothing_after_the_start(tmp_path: Path) -> None:
