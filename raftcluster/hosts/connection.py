@@ -54,7 +54,7 @@ class SshConnection:
 
         Args:
             command: A program and its arguments, which arrive unchanged. A string is a script for `sh`.
-            root: If true, the command runs as root, through sudo unless the account is root.
+            root: If true, the command runs as root, through `sudo sh` unless the account is root.
             stdin: The command's input. Pass secrets here, because other users of the host can see a command.
             check: If false, a nonzero exit status is returned, and not raised.
             deadline: The timeout in seconds.

@@ -85,6 +85,67 @@ def test_root_needs_the_password_that_sudo_asks_for(site: SshSite) -> None:
     )
 
 
+@pytest.fixture
+def sudoers(site: SshSite) -> Iterator[str]:
+    """The path of a file of rules that override the account's full sudo with a password."""
+    yield "/etc/sudoers.d/test"
+    site.machines[0].output_of("rm", "-rf", "/etc/sudoers.d/test", "/run/sudo/ts")
+
+
+def test_command_never_gets_the_password_whatever_sudo_decides(site: SshSite, sudoers: str) -> None:
+    run(
+        site,
+        f"""
+        from itertools import combinations
+
+        programs = ["/usr/bin/true", "/usr/bin/cat", "/usr/bin/sh"]
+        exempt = [", ".join(chosen) for count in (1, 2, 3) for chosen in combinations(programs, count)]
+        rules = [f"{USER} ALL=(root) NOPASSWD: {{each}}" for each in [*exempt, "ALL", "/usr/bin/sh *cat"]]
+        rules += ["{USER} ALL=(root) NOPASSWD: ALL, PASSWD: /usr/bin/cat", "Defaults timestamp_timeout=0"]
+        text = "\\nfirst\\n\\nlast"
+        with raftcluster.ssh("mx1.test", as_root) as admin:
+            for rule in rules:
+                admin.run(["tee", "{sudoers}"], stdin=rule + "\\n")
+                with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+                    assert host.run(["cat"], root=True, stdin=text).stdout == text, rule
+                    assert host.run("id -un; cat", root=True, stdin=text).stdout == "root\\n" + text, rule
+        """,
+    )
+
+
+def test_command_never_gets_the_password_when_sudo_changes_its_mind(site: SshSite, sudoers: str) -> None:
+    run(
+        site,
+        f"""
+        with raftcluster.ssh("mx1.test", by_password, password=password + "\\r\\n") as host:
+            host.run(["tee", "{sudoers}"], root=True, stdin="{USER} ALL=(root) NOPASSWD: ALL\\n")
+            assert host.run(["cat"], root=True, stdin="input").stdout == "input"
+            host.run(["tee", "{sudoers}"], root=True, stdin="Defaults timestamp_type=global\\n")
+
+        with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+            host.run(["sudo", "-S", "-v"], stdin=password + "\\n")
+            assert host.run(["cat"], root=True, stdin="cached").stdout == "cached"
+            host.run(["sudo", "-K"])
+            assert host.run(["cat"], root=True, stdin="expired").stdout == "expired"
+        """,
+    )
+
+
+def test_account_without_a_root_shell_runs_only_programs_that_need_no_password(site: SshSite, sudoers: str) -> None:
+    run(
+        site,
+        f"""
+        with raftcluster.ssh("mx1.test", as_root) as admin:
+            admin.run(["tee", "{sudoers}"], stdin="{USER} ALL=(root) NOPASSWD: ALL, !/usr/bin/sh\\n")
+            with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+                assert host.run(["cat"], root=True, stdin="input").stdout == "input"
+            admin.run(["tee", "{sudoers}"], stdin="{USER} ALL=(root) ALL, !/usr/bin/sh\\n")
+            with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+                assert failure(host.run, ["cat"], root=True).startswith("MissingPrivilege")
+        """,
+    )
+
+
 def test_unknown_key_needs_acceptance_and_a_changed_key_is_refused(site: SshSite) -> None:
     site.admin.write("/root/changed", f"mx1.test {ssh.key(site.folder / 'other')}")
     run(

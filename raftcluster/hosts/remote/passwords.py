@@ -6,6 +6,7 @@ The password goes through pipes, never through arguments, environment variables 
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import tempfile
 import threading
@@ -20,6 +21,8 @@ from raftcluster.hosts.script_files import read_script
 from raftcluster.internal.closing import open_descriptor
 
 _ACCESS: Final = read_script("root_access.sh")
+_AFTER_EMPTY_LINE: Final = ("sh", "-c", 'while IFS= read -r line && [ -n "$line" ]; do :; done; exec "$@"', "sh")
+"""Discards its input up to the first empty line, and then runs its arguments."""
 
 
 class Askpass:
@@ -80,13 +83,14 @@ def _executable_directory() -> str:
 class Sudo:
     """A `Shell` wrapper that runs commands as root through sudo. Thread-safe.
 
-    sudo reads the password from standard input, ahead of the command's own input. If sudo needed no password, the
-    command would receive the password as input. We therefore first find out whether sudo asks for one.
+    sudo reads the password from standard input, ahead of the command's own input, but only if it wants one. It decides
+    that for each command, and its rules may change at any time. So sudo runs a shell that discards a password that was
+    left unread, and only that shell runs the command.
     """
 
     def __init__(self, shell: Shell, password: str) -> None:
         self._shell = shell
-        self._password = password
+        self._password = re.split(r"[\r\n]", password)[0]  # ssh and sudo read no further.
         self._lock = threading.Lock()
         self._access: tuple[list[str], str] | None = None
 
@@ -102,34 +106,33 @@ class Sudo:
         with self._lock:
             if self._access is None:
                 self._access = self._find_access()
-        prefix, password = self._access
-        return self._shell.run([*prefix, *command], password + stdin, seconds)
+        prefix, preamble = self._access
+        return self._shell.run([*prefix, *command], preamble + stdin, seconds)
 
     def start(self, command: Sequence[str]) -> RunningCommand:
         """Start a command like `Shell.start`, without sudo. No command that is started this way needs root."""
         return self._shell.start(command)
 
     def _find_access(self) -> tuple[list[str], str]:
-        """Return the command prefix for running a command as root, and the text to prepend to its standard input.
-
-        The text is the password if sudo asks for one, and is empty otherwise.
-        """
+        """Return the command prefix for running a command as root, and the text to prepend to its standard input."""
         kind = self._shell.run(["sh", "-s"], _ACCESS).out.strip()
         if kind == "root":
             return [], ""
-        if kind == "free":
+        if kind == "free":  # The password is not sent, because sudo may be set to record a command's input.
+            return ["sudo", "-n", "--", *_AFTER_EMPTY_LINE], "\n"
+        reason = "there is no sudo" if kind == "none" else "sudo asks for a password"
+        if kind != "none" and self._password:  # An empty password would count as a failed attempt.
+            # -k makes sudo neither use nor leave cached credentials.
+            prefix = ["sudo", "-k", "-S", "-p", "", "--", *_AFTER_EMPTY_LINE]
+            # After a wrong password, sudo would take a further line for another attempt, which can lock the account.
+            result = self._shell.run([*prefix, "true"], f"{self._password}\n")
+            if result.status == 0:
+                return prefix, f"{self._password}\n\n"
+            reason = result.complaint
+        if kind == "limited":
             return ["sudo", "-n", "--"], ""
-        # -k makes sudo always read the password, even if it has cached credentials.
-        access = ["sudo", "-k", "-S", "-p", "", "--"], f"{self._password}\n"
-        result = CommandResult(1, "", "there is no sudo")
-        if kind == "password" and self._password:
-            result = self._shell.run([*access[0], "true"], access[1])
-        elif kind == "password":  # An empty password would count as a failed attempt, which can lock the account.
-            result = CommandResult(1, "", "sudo asks for a password")
-        if result.status != 0:
-            raise MissingPrivilege(
-                f"{self.host}: the account cannot become root: {result.complaint}",
-                subject=self.host,
-                remedy="use an account that may use sudo, and give its own password",
-            )
-        return access
+        raise MissingPrivilege(
+            f"{self.host}: the account cannot become root: {reason}",
+            subject=self.host,
+            remedy="use an account that may run sh through sudo, and give its own password",
+        )
