@@ -8,4 +8,4 @@ id -u @USER@ >/dev/null 2>&1 || useradd --system --user-group --home-dir "$direc
     --shell /usr/sbin/nologin @USER@
 [ -e "$directory" ] || install -d -m 700 -o @USER@ -g @USER@ "$directory"
 [ -e @FILES@ ] || install -d -m 755 @FILES@
-chown -hR @USER@:@USER@ @FILES@
+chown -hR @USER@ @FILES@ # A group that the administrator has chosen may be what lets Postfix read a table.

@@ -6,8 +6,9 @@
 
 lock
 digest=$4 unit=$5 supervise=$6 uninstall=$7 options=$8
-put() { # MODE FILE CONTENT
-    printf '%s' "$3" | install -m "$1" /dev/stdin "$2.new"
+put() { # MODE FILE CONTENT; an existing file keeps its owner and its mode
+    if [ -f "$2" ]; then cp -p "$2" "$2.new"; else install -m "$1" /dev/null "$2.new"; fi
+    printf '%s' "$3" >"$2.new"
     mv "$2.new" "$2"
 }
 put 755 "$prefix/uninstall" "$uninstall"

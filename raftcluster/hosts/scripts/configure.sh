@@ -10,6 +10,7 @@ if grep -qs '^[^#]*=.' @OPTIONS@; then
     echo kept
     exit 0
 fi
+[ ! -f @OPTIONS@ ] || cp -p @OPTIONS@ @OPTIONS@.new # for its owner and its mode
 # The package's file has comments, and the variable without a value.
 { grep -svx RAFTCLUSTER_OPTIONS= @OPTIONS@ || :; printf '%s\n' "$line"; } >@OPTIONS@.new
 mv @OPTIONS@.new @OPTIONS@

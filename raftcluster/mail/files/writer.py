@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -38,6 +39,7 @@ from raftcluster.storage.directory import sync_directory
 log = get_queued_logger("raftcluster.files")
 
 WORK: Final = ".new"
+_ACL: Final = "system.posix_acl_access"
 
 Stamp = tuple[int, int, int] | None
 """A file's inode, size and modification time, or None if the file is missing."""
@@ -195,7 +197,7 @@ class Writer:
             postfix.build(work, name, unpack(name, value))
             made = sorted(work.iterdir(), reverse=True)  # The index comes first: Postfix warns of one that is older.
             for path in made:
-                path.chmod(0o644)
+                _protect(path, self.folder / path.name, self.folder / name)
                 with path.open("rb") as file:
                     os.fsync(file.fileno())
             stamps: dict[Path, Stamp] = {}
@@ -208,6 +210,25 @@ class Writer:
         sync_directory(self.folder)
         self._written[name] = _Written(value, stamps)
         return True
+
+
+def _protect(new: Path, *models: Path) -> None:
+    """Make a file readable by all, unless the first of `models` that exists is not. Then give it the same protection.
+
+    Raises `Refusal` if this process may not give it that file's group.
+    """
+    model = next(filter(exists, models), None)
+    if model is None or (found := model.stat()).st_mode & stat.S_IROTH:
+        new.chmod(0o644)
+        return
+    try:
+        os.chown(new, found.st_uid if os.geteuid() == 0 else -1, found.st_gid)
+    except PermissionError as error:
+        remedy = "add the node's user to that group and restart the node, or grant access with setfacl instead"
+        raise Refusal(f"{model.name} would lose its group", subject=model.name, remedy=remedy) from error
+    with suppress(OSError):  # Most files have no ACL.
+        os.setxattr(new, _ACL, os.getxattr(model, _ACL))
+    new.chmod(found.st_mode & 0o777 | stat.S_IRUSR)
 
 
 def _describe(finding: FileFinding) -> str:

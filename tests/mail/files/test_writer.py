@@ -76,6 +76,20 @@ def test_written_files_are_world_readable_regardless_of_umask(folder: Path) -> N
     assert folder.stat().st_mode & 0o777 == 0o755
 
 
+@pytest.mark.parametrize("mode", [0o600, 0o640, 0o440])
+def test_file_that_is_closed_to_others_stays_closed(folder: Path, mode: int) -> None:
+    assert not problems(Writer(folder), {"a.table": TABLE, "c.txt": "word"})
+    group = 4321 if os.geteuid() == 0 else os.getegid()
+    os.chown(folder / "a.table", -1, group)
+    (folder / "a.table").chmod(mode)
+    (folder / "a.table.db").unlink()
+    assert not problems(Writer(folder), {"a.table": TABLE + "# changed\n", "c.txt": "other"})
+    assert (folder / "a.table").read_text().endswith("# changed\n")
+    found = [(folder / name).stat() for name in ("a.table", "a.table.db")]
+    assert [(each.st_mode & 0o777, each.st_gid) for each in found] == [(mode, group)] * 2
+    assert (folder / "c.txt").stat().st_mode & 0o777 == 0o644
+
+
 def test_folder_is_not_created_when_there_are_no_files(folder: Path) -> None:
     assert not problems(Writer(folder), {})
     assert not folder.exists()
