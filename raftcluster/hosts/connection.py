@@ -11,7 +11,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Final
 
-from raftcluster.errors import PushFailed, Refusal
+from raftcluster.errors import OutcomeUnknown, PushFailed, Refusal, Unavailable
 from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.discovery.provider import Inquiry
@@ -20,7 +20,7 @@ from raftcluster.hosts.discovery.survey import survey
 from raftcluster.hosts.remote import hostkeys
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.hosts.remote.passwords import Askpass, Sudo
-from raftcluster.hosts.remote.shell import Shell
+from raftcluster.hosts.remote.shell import CommandResult, Shell
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
 from raftcluster.hosts.script_files import read_script
 from raftcluster.internal.arguments import check_deadline, check_utf8, invalid, read_limited
@@ -62,7 +62,9 @@ class SshConnection:
         Raises:
             PushFailed: The exit status is not 0. The message has the command's error output.
             MissingPrivilege: The account cannot become root.
-            Unavailable: The connection failed, or the command timed out or printed more than 16 MiB. It may have run.
+            Unavailable: The login failed, so the command did not run.
+            OutcomeUnknown: The connection was lost, or the command timed out or printed more than 16 MiB. It may have
+                run, and may still be running.
         """
         words = ["sh", "-c", command] if isinstance(command, str) else list(command)
         if not words:
@@ -70,9 +72,15 @@ class SshConnection:
         check_utf8(command=words)
         check_deadline(deadline)
         shell = self._root_shell if root else self._shell
-        result = shell.run(words, stdin, deadline)
-        if check and result.status != 0:
-            raise PushFailed(f"{shell.host}: {result.complaint}", subject=shell.host)
+        try:
+            result = shell.run(words, stdin, deadline)
+        except Unavailable as error:
+            if isinstance(error, SshFailed) and error.is_before_login:
+                raise
+            remedy = "the command may have run: check the host before you repeat it"
+            raise OutcomeUnknown(error.message, subject=shell.host, remedy=remedy) from error
+        if check:
+            _check_status(shell, result)
         return CompletedProcess(command, result.status, result.out, result.err)
 
     def put(
@@ -85,12 +93,13 @@ class SshConnection:
     ) -> str:
         """Copy a local file to the host with its permissions, and return the absolute path of the copy.
 
-        The copy appears whole or not at all, and replaces a file of that name.
+        The copy appears whole or not at all. If it replaces a file, it keeps that file's owner, group and ACL, and
+        gets only the permissions that both files have. It fails if the account may not give it that owner and group.
 
         Args:
             file: The local file, of at most 512 MiB.
             target: The path of the copy, or an existing directory for it. It is relative to the account's home.
-            root: If true, root writes and owns the copy.
+            root: If true, root writes the copy, and owns it if it is new.
             deadline: The timeout in seconds.
 
         Raises:
@@ -139,14 +148,20 @@ def ssh(
     with answering_prompts(login or Login(), password) as prepared:
         found = survey(Inquiry(), only=(), typed=named_hosts.hosts([host]), tried=False, login=prepared)
         (candidate,) = found.candidates
-        connection = SshConnection(ssh_to(candidate, prepared), password)
+        shell = ssh_to(candidate, prepared)
         try:
-            connection.run(["true"])
+            result = shell.run(["true"], "", DEADLINE)
         except SshFailed as error:
             if not trust_new_keys(candidate, prepared, error, accept):
                 raise
-            connection.run(["true"])
-        yield connection
+            result = shell.run(["true"], "", DEADLINE)
+        _check_status(shell, result)
+        yield SshConnection(shell, password)
+
+
+def _check_status(shell: Shell, result: CommandResult) -> None:
+    if result.status != 0:
+        raise PushFailed(f"{shell.host}: {result.complaint}", subject=shell.host)
 
 
 @contextmanager

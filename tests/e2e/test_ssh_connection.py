@@ -12,7 +12,7 @@ from tests.e2e.daemons import ssh
 from tests.e2e.site import KEYS, PASSWORD, USER, SshSite, bare
 
 PRELUDE = f"""
-import hashlib, logging, os
+import hashlib, logging, os, sys
 from dataclasses import replace
 from pathlib import Path
 import raftcluster
@@ -142,6 +142,83 @@ def test_account_without_a_root_shell_runs_only_programs_that_need_no_password(s
             admin.run(["tee", "{sudoers}"], stdin="{USER} ALL=(root) ALL, !/usr/bin/sh\\n")
             with raftcluster.ssh("mx1.test", by_password, password=password) as host:
                 assert failure(host.run, ["cat"], root=True).startswith("MissingPrivilege")
+        """,
+    )
+
+
+def test_jump_host_does_not_get_the_password(site: SshSite) -> None:
+    jump = f"Host jump\nHostName mx1.test\nUserKnownHostsFile {KEYS}/known_hosts\n"
+    run(
+        site,
+        f"""
+        config = Path("/root/.ssh/config")
+        config.parent.mkdir(exist_ok=True)
+        try:
+            # It is the same account, so the login would succeed if the jump host were told the password.
+            config.write_text("Host mx1.test\\nProxyJump {USER}@jump\\n" + {jump!r})
+            assert "at its jump host" in failure(log_in, "mx1.test", by_password, password=password)
+            config.write_text("Host mx1.test\\nProxyJump root@jump\\n" + {jump!r} + "IdentityFile {KEYS}/id")
+            log_in("mx1.test", by_password, password=password)
+        finally:
+            config.unlink()
+        """,
+    )
+
+
+def test_replaced_file_keeps_its_owner_and_opens_to_nobody_new(site: SshSite) -> None:
+    run(
+        site,
+        """
+        import struct
+
+        entries = [(1, 6, 0), (2, 4, 4321), (4, 0, 0), (16, 4, 0), (32, 0, 0)]  # One user may read, but not the group.
+        acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *each) for each in entries)
+        local = Path("/root/new-content")
+        local.write_text("new")
+        with raftcluster.ssh("mx1.test", as_root) as host:
+            def replaced(path, old_mode, local_mode):
+                host.run(f"install -o nobody -g mail -m {old_mode:o} /dev/null {path}")
+                local.chmod(local_mode)
+                host.put(local, path)
+                return host.run(f"stat -c '%U:%G %a' {path}; cat {path}").stdout.split()
+
+            for old, new in [(0o600, 0o644), (0o644, 0o600), (0o440, 0o644), (0o750, 0o755)]:
+                assert replaced("/etc/kept", old, new) == ["nobody:mail", f"{old & new:o}", "new"]
+            assert replaced("/tmp/planted", 0o666, 0o600) == ["root:root", "600", "new"]
+
+            local.chmod(0o644)
+            attribute = "'/etc/kept', 'system.posix_acl_access'"
+            host.run([sys.executable, "-c", f"import os; os.setxattr({attribute}, {acl})"])
+            show = [sys.executable, "-c", f"import os; print(os.getxattr({attribute}))"]
+            before = host.run(show).stdout
+            host.put(local, "/etc/kept")
+            assert host.run(show).stdout == before
+
+        with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+            host.run("install -m 400 /dev/null own")
+            assert host.run(["stat", "-c", "%a %s", host.put(local, "own")]).stdout == "400 3\\n"
+            host.put(local, "foreign", root=True)
+            assert "would lose its owner" in failure(host.put, local, "foreign")
+            assert ".put." not in host.run("ls -A . /etc /tmp").stdout
+        """,
+    )
+
+
+def test_error_says_that_nothing_ran_only_if_the_login_failed(site: SshSite) -> None:
+    run(
+        site,
+        """
+        known_hosts = Path("/root/forgotten")
+        known_hosts.write_text(as_root.known_hosts.read_text())
+        with raftcluster.ssh("mx1.test", replace(as_root, known_hosts=known_hosts)) as host:
+            assert failure(host.run, "sleep 20", deadline=1).startswith("OutcomeUnknown")
+            assert failure(host.run, ["yes"]).startswith("OutcomeUnknown")
+            end_session = "p=$$; until grep -q sshd /proc/$p/comm; do p=$(cut -d' ' -f4 /proc/$p/stat); done; kill $p"
+            lost = failure(host.run, f"echo 'ssh: connect to host' >&2; sleep 1; {end_session}; sleep 5")
+            assert lost.startswith("OutcomeUnknown"), lost
+            assert failure(host.run, r"printf 'a\\033[2Jb' >&2; exit 1") == "PushFailed: mx1.test: a?[2Jb"
+            known_hosts.write_text("")
+            assert failure(host.run, ["true"]).startswith("SshFailed")
         """,
     )
 

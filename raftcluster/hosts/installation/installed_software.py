@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from raftcluster.errors import Refusal
+from raftcluster.errors import Incomplete, Refusal, Unavailable
 from raftcluster.hosts.installation.artefact import installed_from
 from raftcluster.hosts.installation.paths import COMMAND, LOG, OPTIONS, PACKAGE_UNIT, UNIT, USER
-from raftcluster.hosts.remote.shell import run
+from raftcluster.hosts.remote.shell import CommandResult, run
 from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.file_status import is_file
 
@@ -75,13 +75,14 @@ def prefix_for(directory: str | os.PathLike[str]) -> str:
 def remove(prefix: str) -> None:
     """Run the `uninstall` script, which acts only if a destroyed node left a marker requesting it. Requires root.
 
-    Raises:
-        Refusal: The script could not be started, or failed.
-        Unavailable: The script timed out.
+    Raises `Incomplete` if the script does not succeed, because the node is gone by then.
     """
-    result = run([f"{prefix}/uninstall", "destroyed"], "", SECONDS)
+    try:
+        result = run([f"{prefix}/uninstall", "destroyed"], "", SECONDS)
+    except (Refusal, Unavailable) as error:
+        result = CommandResult(1, "", error.message)
     if result.status != 0:
-        raise Refusal(
+        raise Incomplete(
             f"the program was not removed: {result.complaint}",
             subject=prefix,
             remedy=f"fix the problem, then run {prefix}/uninstall",

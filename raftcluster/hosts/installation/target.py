@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Final
 
-from raftcluster.errors import MissingPrivilege, PushFailed, Refusal
+from raftcluster.errors import MissingPrivilege, PushFailed, Refusal, Unavailable
 from raftcluster.hosts.addresses import canonical, is_address
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.artefact import SUMS, WHEELS, Artefact, can_run, has_python
@@ -77,7 +77,7 @@ class InstalledState:
 class TargetHost:
     """A host to install on. Not thread-safe.
 
-    Methods raise `PushFailed` if a script fails, and propagate errors from `Shell.run`.
+    Methods raise `PushFailed` if a script fails or is cut off, and propagate other errors from `Shell.run`.
     """
 
     name: str
@@ -197,10 +197,18 @@ class TargetHost:
     def _run_as_root(self, command: list[str], stdin: str = "", seconds: float = STEP_SECONDS) -> str:
         if self.facts.sudo == "free":
             command = ["sudo", "-n", "--", *command]
-        result = self._shell.run(command, stdin, seconds)
-        if result.status != 0:
-            raise PushFailed(f"{self.name}: {result.complaint}", subject=self.name)
-        return result.out
+        return run_step(self._shell, command, stdin, seconds)
+
+
+def run_step(shell: Shell, command: Sequence[str], stdin: str, seconds: float) -> str:
+    """Run a command of a push, and return its output. Raises `PushFailed` if it fails or is cut off."""
+    try:
+        result = shell.run(command, stdin, seconds)
+    except Unavailable as error:  # That class would promise that neither this step nor an earlier one had an effect.
+        raise PushFailed(error.message, subject=shell.host, remedy=error.remedy) from error
+    if result.status != 0:
+        raise PushFailed(f"{shell.host}: {result.complaint}", subject=shell.host)
+    return result.out
 
 
 def packed(artefact: Artefact) -> str:

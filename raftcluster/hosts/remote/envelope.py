@@ -34,7 +34,7 @@ class CommandEnvelope:
         return f"nl=$(echo; echo .); nl=${{nl%.}}; {marks}; (exec {words}); code=$?; {marks}; exit $code\n"
 
     def has_begun(self, session: CommandResult) -> bool:
-        return f"{self.mark}\n" in session.out
+        return f"{self.mark}\n" in session.out + session.err
 
     def result(self, session: CommandResult) -> CommandResult | None:
         """Extract the command's result from the session's output, or return None if the command did not finish."""

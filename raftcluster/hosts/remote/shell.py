@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from raftcluster.errors import Refusal, Unavailable
+from raftcluster.events.catalogue import printable
 
 SECONDS: Final = 30.0
 """The default command timeout."""
@@ -33,7 +34,7 @@ class CommandResult:
 
     @property
     def complaint(self) -> str:
-        """The command's stderr (or else stdout) on a single line, for use in error messages.
+        """The command's stderr (or else stdout) on a single printable line, for use in error messages.
 
         A long text loses its middle: an error of raftcluster begins with the cause, and a traceback ends with it.
         """
@@ -41,7 +42,7 @@ class CommandResult:
         if len(text) > COMPLAINT_CHARACTERS:
             half = COMPLAINT_CHARACTERS // 2
             text = f"{text[:half].rsplit(' ', 1)[0]} [...] {text[-half:].split(' ', 1)[-1]}"
-        return text or f"exit {self.status}"
+        return printable(text) or f"exit {self.status}"
 
 
 class Shell(Protocol):
@@ -60,7 +61,7 @@ class Shell(Protocol):
         Raises:
             Refusal: The local process (the command itself, or ssh) cannot be started.
             Unavailable: The host is unreachable, or the command timed out or printed too much. The command may have
-                run.
+                run, so whoever runs one that changes something must not pass this class on to the user.
         """
         ...
 

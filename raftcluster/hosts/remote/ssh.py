@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.events.catalogue import printable
 from raftcluster.hosts.remote.envelope import OPENER, CommandEnvelope
 from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, OTHER_FILE_REMEDY, PORT, HostKey, known_as, parse_keys, scan
 from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, run
@@ -58,6 +59,11 @@ _PATTERNS: Final = {
     r"(?m)^(ssh|kex_exchange|Bad |Load key|command-line|Unable to negotiate)": Failure.OTHER,
 }
 """Patterns that classify ssh's error output. The first match wins."""
+_BEFORE_LOGIN: Final = (
+    r"ssh: connect to host|Could not resolve hostname|banner exchange|kex_exchange_identification|Unable to negotiate"
+    r"|Host key verification failed|Permission denied \(|Too many authentication failures"
+)
+"""Matches the errors that ssh can report only before it has sent a command."""
 _JUMP: Final = "UNKNOWN port 65535"
 """How ssh's error messages refer to a connection through a jump host."""
 _KEY_ALGORITHMS: Final = ("ssh-ed25519", "ecdsa-sha2-nistp???", "rsa-sha2-???")
@@ -77,9 +83,13 @@ class SshFailed(Unavailable):
 
     code = "ssh"
 
-    def __init__(self, message: str, failure: Failure, *, subject: str, remedy: str) -> None:
+    def __init__(
+        self, message: str, failure: Failure, *, subject: str, remedy: str, is_before_login: bool = False
+    ) -> None:
         super().__init__(message, subject=subject, remedy=remedy)
         self.failure = failure
+        # Only this proves that the command did not run. Its output may have been lost with the connection.
+        self.is_before_login = is_before_login
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +163,7 @@ class Ssh:
         }
         login = self.login
         if login.askpass is not None:
-            options |= {"BatchMode": "no", "NumberOfPasswordPrompts": "1"}
+            options |= {"BatchMode": "no", "NumberOfPasswordPrompts": "1"}  # askpass.sh looks for the latter.
         if login.known_hosts is not None:
             options |= {"UserKnownHostsFile": _quoted(login.known_hosts), "GlobalKnownHostsFile": "/dev/null"}
         if login.identity is not None:
@@ -276,7 +286,9 @@ class Ssh:
             failure = Failure.OTHER
             reason = f"at its jump host: {reason}"
             advice = f"let `ssh {self.host} true` pass the jump host without a prompt: accept its key, use ssh-add"
-        return SshFailed(f"ssh to {self.host}: {reason}", failure, subject=self.host, remedy=advice)
+        message = f"ssh to {self.host}: {printable(reason)}"
+        is_before_login = re.search(_BEFORE_LOGIN, text) is not None
+        return SshFailed(message, failure, subject=self.host, remedy=advice, is_before_login=is_before_login)
 
     def _environment(self) -> dict[str, str]:
         kept = {name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}
