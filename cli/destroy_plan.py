@@ -9,7 +9,7 @@ from pathlib import PurePath
 from typing import Any
 
 from raftcluster.cli import output
-from raftcluster.lifecycle.teardown_steps import Step, describe, from_notes
+from raftcluster.lifecycle.teardown_steps import Step, describe
 
 
 def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
@@ -21,7 +21,7 @@ def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
     hosts_by_task = defaultdict[str, list[str]](list)
     for row in plan:
         steps = []
-        for step in row.get("actions") or from_notes(row["steps"]):  # A node of 2.0 has only the sentences.
+        for step in row["actions"]:
             if in_full or (row["reached"] and step["action"] != "task"):
                 steps.append(step)
             else:

@@ -32,7 +32,7 @@ REASONS: Final = {
     "other-node": "another member answers at this address",
     "direction": "the member with the smaller id dialed without requesting a reverse link",
     "clone": "another process with this member's identity is linked and responding",
-    "protocol": "no common protocol version, or a release older than 2.0",
+    "protocol": "no common protocol version, or a release older than 3.0",
     "product": "another product",
     "schema": "different state machines or schema versions",
     "kind": "this kind of connection is not served here",

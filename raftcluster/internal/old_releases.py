@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-OLDEST: Final = "2.0"
+OLDEST: Final = "3.0"
 """The oldest release whose nodes, workers and command lines work with this one."""
 UPGRADE_REMEDY: Final = (
     f"upgrade all hosts to {OLDEST} first, or stop the nodes on all hosts and then upgrade them; "
-    'see "From a release before 2.0" in docs/cluster/upgrade.md'
+    'see "From a release before 3.0" in docs/cluster/upgrade.md'
 )
 
 
 def is_too_old(version: object) -> bool:
     """Return True if `version` is below `OLDEST`. So is anything but a string, because early releases state none."""
-    return not isinstance(version, str) or version.startswith(("0.", "1."))
+    return not isinstance(version, str) or version.startswith(("0.", "1.", "2."))
 
 
 def is_too_old_product(product: str) -> bool:

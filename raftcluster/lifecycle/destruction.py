@@ -340,16 +340,13 @@ class ClusterDestruction:
         match answer:
             case {"actions": list(steps)} if all(isinstance(each, dict) and "action" in each for each in steps):
                 return steps
-            case {"answer": list(sentences)}:
-                return from_notes(map(str, sentences))
         raise FrameError("the answer is not a plan", subject=peer)
 
     def answer_plan(self, request: Value) -> Value:
         """If `request` asks for this node's teardown plan, return the answer. Otherwise return None."""
         if not isinstance(request, dict) or request.get("plan") is not True:
             return None
-        steps = self.steps(**{name: request.get(name) is True for name in _PLAN_OPTIONS})
-        return {"answer": list(map(describe, steps)), "actions": steps}  # A member of 2.0 reads only the first.
+        return {"actions": self.steps(**{name: request.get(name) is True for name in _PLAN_OPTIONS})}
 
     def steps(self, keep_software: bool = False, keep_data: bool = False) -> list[Step]:
         """Return this node's teardown plan."""

@@ -1,6 +1,6 @@
 """The steps of a teardown plan as records, and their wording.
 
-Members send each other the records, so that the command line can arrange them. A member of 2.0 sends only sentences.
+Members send each other the records, so that the command line can arrange them.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def other_steps(*texts: str) -> list[Step]:
 
 
 def from_notes(notes: Iterable[str]) -> list[Step]:
-    """Return the steps for the notes of extensions, or for the sentences of a member of 2.0."""
+    """Return the steps for the notes of extensions."""
     return [
         {"action": "task" if note.startswith(_TASK_MARK) else "other", "text": note.removeprefix(_TASK_MARK)}
         for note in notes

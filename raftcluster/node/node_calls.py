@@ -63,7 +63,7 @@ def _backup(
     consistency: Consistency = "linearizable",
     deadline: float = limits.BACKUP_SECONDS,
 ) -> Items:
-    wanted = "local" if local else consistency  # Clients of 2.0 send `local`.
+    wanted = "local" if local else consistency  # The command line sends `local`.
     return Items(node.backup_content(consistency=wanted, deadline=deadline, with_mail=with_mail))
 
 

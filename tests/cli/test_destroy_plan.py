@@ -8,21 +8,18 @@ from raftcluster.cli.destroy_plan import cluster_plan
 from raftcluster.lifecycle.teardown_steps import describe, from_notes, other_steps, removal
 
 
+def row(node, notes, *, reached=True):
+    return {"node": node, "reached": reached, "actions": from_notes(notes)}
+
+
 def test_full_plan_keeps_each_task_with_its_host():
-    plan = [
-        {"node": "mx1", "reached": True, "steps": ["for you to do: edit main.cf"]},
-        {"node": "mx2", "reached": False, "steps": ["is down"]},
-    ]
+    plan = [row("mx1", ["for you to do: edit main.cf"]), row("mx2", ["is down"], reached=False)]
     assert cluster_plan(plan, in_full=True) == "mx1:\n  1. for you to do: edit main.cf\nmx2:\n  1. is down"
 
 
 def test_short_plan_ends_with_the_tasks_of_all_hosts():
     steps = ["for you to do: edit main.cf", "stop the node"]
-    plan = [
-        {"node": "mx1", "reached": True, "steps": steps},
-        {"node": "mx2", "reached": False, "steps": ["is down"]},
-        {"node": "mx3", "reached": True, "steps": steps},
-    ]
+    plan = [row("mx1", steps), row("mx2", ["is down"], reached=False), row("mx3", steps)]
     assert cluster_plan(plan, in_full=False).splitlines() == [
         "mx1:",
         "  1. stop the node",

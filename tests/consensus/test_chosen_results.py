@@ -226,18 +226,17 @@ def test_marked_operation_unpacks_like_any_other() -> None:
 
 
 @pytest.mark.parametrize("first_index", [None, 0, ord("c")])
-@pytest.mark.parametrize("minor", [protocol.OLDEST_MINOR, protocol.MINOR])
-def test_fingerprint_is_sent_only_to_a_node_that_knows_it(minor, first_index) -> None:
-    sent = protocol.extended_id(ChosenId(b"c" * 16, b"c" * 9), first_index, minor)
+def test_fingerprint_reaches_the_node(first_index) -> None:
+    sent = protocol.extended_id(ChosenId(b"c" * 16, b"c" * 9), first_index)
     request_id, index = protocol.split_id(sent)
     assert (request_id, index) == (b"c" * 16, first_index)
-    assert request_id.fingerprint == (b"c" * 9 if minor == protocol.MINOR else bytes(9))
+    assert request_id.fingerprint == b"c" * 9
 
 
 @pytest.mark.parametrize("first_index", [None, 0, ord("c")])
 @pytest.mark.parametrize("kind", [bytes, ChosenId])
 def test_chosen_id_reaches_the_node_as_such(kind, first_index) -> None:
-    request_id, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index, protocol.MINOR))
+    request_id, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index))
     assert (request_id, index) == (b"c" * 16, first_index)
     assert type(request_id) is kind
 

@@ -1,4 +1,4 @@
-"""Real nodes of releases before 2.0: they are refused as peers, and their clusters open once all hosts are upgraded.
+"""Real nodes of releases before 3.0: they are refused as peers, and their clusters open once all hosts are upgraded.
 
 The nodes are processes on the loopback. Each release is installed from the history of the checkout.
 """
@@ -63,14 +63,14 @@ def change_settings(node: Process) -> None:
 
 
 def test_old_member_and_new_member_refuse_each_other_and_say_why(nodes: list[Process], installed: Installed) -> None:
-    form(nodes, installed("1.0.0"))
+    form(nodes, installed("2.0.1"))
     # The middle id has an ordinary link to one of its peers, and a reverse link to the other.
     _, upgraded, _ = in_order = sorted(nodes, key=lambda node: node.do("call", "status")["id"])
     old = [node for node in in_order if node is not upgraded]
     upgraded.stop()
 
     with raftcluster.Node.open(upgraded.path, ready_seconds=0, nameservers="none") as node:
-        with pytest.raises(raftcluster.Unavailable, match=r"runs raftcluster 1\.0\.0 cannot be") as caught:
+        with pytest.raises(raftcluster.Unavailable, match=r"runs raftcluster 2\.0\.1 cannot be") as caught:
             node.wait_ready(3)
         assert UPGRADE_REMEDY in caught.value.remedy
         eventually(lambda: UPGRADE_REMEDY in str(node.status()["next_step"]), SECONDS, "the new node's status")
@@ -83,48 +83,48 @@ def test_old_member_and_new_member_refuse_each_other_and_say_why(nodes: list[Pro
 
 def test_new_host_does_not_join_an_old_cluster(nodes: list[Process], installed: Installed) -> None:
     old, new, _ = nodes
-    form([old], installed("1.0.0"))
+    form([old], installed("2.0.1"))
     address, token = ("127.0.0.1", old.port), old.do("call", "members.invite", new.name)
 
-    with pytest.raises(LinkRefused, match=r"runs raftcluster 1\.0\.0") as caught:
+    with pytest.raises(LinkRefused, match=r"runs raftcluster 2\.0\.1") as caught:
         raftcluster.join(new.path, address=address, token=token, node=new.name, listen=("127.0.0.1", new.port))
     assert caught.value.remedy == UPGRADE_REMEDY
     assert old.do("has_voters", 1)
 
     roster = Roster("mail", {each.name: ("127.0.0.1", each.port) for each in (old, new)}, bytes(range(32)))
-    with pytest.raises(LinkRefused, match=r"runs raftcluster 1\.0\.0"):
+    with pytest.raises(LinkRefused, match=r"runs raftcluster 2\.0\.1"):
         protocol.ask(roster, address, "", protocol.Question(roster.name, roster.listing, new.name))
 
 
-def test_upgrading_cluster_refuses_an_old_joiner_and_admits_one_of_2_0(
+def test_upgrading_cluster_refuses_an_old_joiner_and_admits_one_of_3_0(
     nodes: list[Process], installed: Installed
 ) -> None:
     mx1, mx2, mx3 = nodes
-    form([mx1], installed("2.0.1"))
+    form([mx1], installed("3.0.0"))
     mx2.join(mx1, ROOT, voters=2)
 
-    mx3.launch(installed("1.0.0"))
+    mx3.launch(installed("2.0.1"))
     _, message, _ = mx3.ask("join", mx2.port, mx2.do("call", "members.invite", mx3.name))["error"]
-    assert "mx3 cannot join: it runs raftcluster/1.0.0, which is older than 2.0" in message
+    assert "mx3 cannot join: it runs raftcluster/2.0.1, which is older than 3.0" in message
     assert mx2.do("has_voters", 2)
 
-    mx3.join(mx2, installed("2.0.1"), voters=3)
+    mx3.join(mx2, installed("3.0.0"), voters=3)
 
 
-def test_member_of_2_0_that_first_joined_as_an_old_release_can_rejoin(
+def test_member_of_3_0_that_first_joined_as_an_old_release_can_rejoin(
     nodes: list[Process], installed: Installed
 ) -> None:
-    """Its request still names the product `raftcluster/1.0.0`."""
+    """Its request still names the product `raftcluster/2.0.1`."""
     _, mx2, mx3 = nodes
-    form(nodes, installed("1.0.0"))
+    form(nodes, installed("2.0.1"))
     for node in nodes:
         node.stop()
-        start([node], installed("2.0.1"))
+        start([node], installed("3.0.0"))
     mx2.stop()
     start([mx2], ROOT)
     mx3.stop()
 
-    mx3.launch(installed("2.0.1"))
+    mx3.launch(installed("3.0.0"))
     mx3.do("rejoin", mx2.port)
     mx3.do("open")
     mx3.wait_for_voters(3)

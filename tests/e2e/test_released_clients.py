@@ -24,7 +24,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.served import SECONDS
 from tests.support.smtp_server import SmtpServer
 
-OUTDATED = "1.0.0"
+OUTDATED = "2.0.1"
 CURRENT = "this version"
 CHECK = """
 import sys, raftcluster
@@ -114,17 +114,17 @@ def test_malware_is_released_only_on_request_at_a_node_of_the_newest_release(sta
     ("client", "node", "exit_code", "advice"),
     [
         (OUTDATED, CURRENT, MissingPrivilege.exit_code, "upgrade raftcluster for this client, and restart it"),
-        (CURRENT, OUTDATED, Unavailable.exit_code, "upgrade all hosts to 2.0 first, or stop the nodes on all hosts"),
+        (CURRENT, OUTDATED, Unavailable.exit_code, "upgrade all hosts to 3.0 first, or stop the nodes on all hosts"),
     ],
 )
-def test_clients_and_nodes_before_2_0_are_refused_with_advice(
+def test_clients_and_nodes_before_3_0_are_refused_with_advice(
     start: Callable[[str], Host], client: str, node: str, exit_code: int, advice: str
 ) -> None:
     host = start(node)
     for words in (["status"], ["config", "set", "a/b", "1"], ["logs", "--all-nodes"]):
         refused = host.run(client, *words)
         assert refused.returncode == exit_code, refused.stderr
-        assert "a release before 2.0" in refused.stderr
+        assert "a release before 3.0" in refused.stderr
         assert advice in refused.stdout + refused.stderr
         assert "no node answers" not in refused.stdout
     assert advice in host.run(client, "health").stdout
@@ -136,4 +136,4 @@ def test_clients_and_nodes_before_2_0_are_refused_with_advice(
 
     refused = host.run(client, "destroy", "--this-host", "--dry-run")
     assert refused.returncode != 0
-    assert "a release before 2.0" in refused.stderr
+    assert "a release before 3.0" in refused.stderr

@@ -19,6 +19,7 @@ from raftcluster.internal.version import VERSION
 from tests.e2e.installed import BuiltRelease, build_release, unit_property
 from tests.e2e.machines import Machine, debian
 from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, SshSite, bare, changed, traces
+from tests.released.releases import PREDECESSOR
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
@@ -26,8 +27,6 @@ from tests.support.made_once import MakeOnce
 
 pytestmark = pytest.mark.nightly(part="setups")
 
-RELEASE_2_0 = "2.0.1"
-"""The last release that runs on the Python of Debian 12."""
 NEWER_VERSION = "99.0"
 NEWER = f"raftcluster/{NEWER_VERSION}"
 POLICY_PORT = 10023
@@ -364,8 +363,8 @@ def running(site: SshSite, number: int) -> str:
 
 
 @pytest.mark.timeout(900)
-def test_hosts_older_than_2_0_are_upgraded_only_once_all_are_stopped(tmp_path: Path, artefact: Path) -> None:
-    old = build_release("1.0.0", tmp_path / "old")
+def test_hosts_older_than_3_0_are_upgraded_only_once_all_are_stopped(tmp_path: Path, artefact: Path) -> None:
+    old = build_release("2.0.1", tmp_path / "old")
     with bare(tmp_path, 3, 3, roots=[debian("bookworm", "python")] * 3) as site:
         *members, spare = site.names
         setup = site.words("setup", *key_login_options(old.artefact, "--name", "mail", *members))
@@ -398,7 +397,7 @@ def test_hosts_older_than_2_0_are_upgraded_only_once_all_are_stopped(tmp_path: P
 
 @pytest.fixture(scope="module")
 def released(make_once: MakeOnce) -> BuiltRelease:
-    return BuiltRelease(make_once("built-release", partial(build_release, RELEASE_2_0)))
+    return BuiltRelease(make_once("built-release", partial(build_release, PREDECESSOR)))
 
 
 def assert_upgraded(site: SshSite, upgrade: Upgrade) -> None:
@@ -426,17 +425,15 @@ def is_member_of_version(machine: Machine, version: str) -> bool:
 
 
 def set_up_released(site: SshSite, released: BuiltRelease) -> None:
-    """Form the cluster with the release's own command, on Debian's Python."""
+    """Form the cluster with the release's own command."""
     options = key_login_options(released.artefact, "--name", "mail", "--policy", f"inet:0.0.0.0:{POLICY_PORT}")
     site.admin.output_of(str(released.command), *site.words("setup", *options, *site.names)[1:], timeout=600)
     wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=defer", "auto_allow=0"]
     site.machines[0].output_of(*ON_PATH, "greylist", "settings", *wanted)
-    for machine in site.machines:
-        assert interpreter_of(machine).endswith("/usr/bin/python3.11")
 
 
 @pytest.mark.timeout(1200)
-def test_push_upgrades_2_0_under_mail(tmp_path: Path, artefact: Path, released: BuiltRelease) -> None:
+def test_push_upgrades_the_last_release_under_mail(tmp_path: Path, artefact: Path, released: BuiltRelease) -> None:
     with bare(tmp_path, 3, 3, systemd=3, roots=[debian("bookworm", "python")] * 3) as site:
         set_up_released(site, released)
         first = site.machines[0]
@@ -444,12 +441,12 @@ def test_push_upgrades_2_0_under_mail(tmp_path: Path, artefact: Path, released: 
         def push(folder: Path) -> tuple[int, dict[str, Any], str]:
             return site.command("push", *key_login_options(folder, "--upgrade", site.names[0]))
 
-        # A node that does not start goes back to Debian's Python, and so does one that the operator takes back.
+        # A node that does not start goes back to its release, and so does one that the operator takes back.
         broken = changed(artefact, tmp_path / "broken", "raftcluster/cli/entry.py", "def run(", BROKEN_SERVE)
         code, told, said = push(broken)
         assert (code, told["hosts"][0]["undone"]) == (17, True), said
-        eventually(partial(is_member_of_version, first, RELEASE_2_0), what="mx1 is rolled back")
-        for folder, version in ((artefact, VERSION), (released.artefact, RELEASE_2_0)):
+        eventually(partial(is_member_of_version, first, PREDECESSOR), what="mx1 is rolled back")
+        for folder, version in ((artefact, VERSION), (released.artefact, PREDECESSOR)):
             code, _, said = push(folder)
             assert code == 0, said
             assert is_member_of_version(first, version)
@@ -458,7 +455,7 @@ def test_push_upgrades_2_0_under_mail(tmp_path: Path, artefact: Path, released: 
 
 
 @pytest.mark.timeout(1200)
-def test_package_upgrades_2_0_under_mail(tmp_path: Path, package: Path, released: BuiltRelease) -> None:
+def test_package_upgrades_the_last_release_under_mail(tmp_path: Path, package: Path, released: BuiltRelease) -> None:
     with bare(tmp_path, 3, 3, systemd=3, roots=[debian("bookworm", "python")] * 3) as site:
 
         def install(machine: Machine, file: Path) -> str:
@@ -477,7 +474,7 @@ def test_package_upgrades_2_0_under_mail(tmp_path: Path, package: Path, released
         set_up_released(site, released)
         assert_upgraded(site, under_traffic(site, upgrade_each))
 
-        # Nothing needs Debian's Python any more.
+        # The former release is gone, and nothing needs Debian's Python.
         first = site.machines[0]
         assert len(first.output_of("ls", "/usr/lib/raftcluster/releases").split()) == 1
         first.output_of("sh", "-ec", "apt-get purge --yes python3.11-minimal; systemctl restart raftcluster")

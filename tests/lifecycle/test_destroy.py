@@ -16,7 +16,6 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
-from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage.directory import archive
@@ -84,18 +83,9 @@ def test_all_nodes_log_the_destroy_event_before_deleting_data(three: Cluster) ->
     assert positions == sorted(positions), "what gives access goes first"
 
 
-def test_plan_has_records_from_each_member_that_sends_them(three: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    def removed(row: dict[str, Any]) -> list[str]:
-        return [each["path"] for each in row["actions"] if each["action"] == "remove"]
-
-    certificates = str(three.path(1) / "certificates")
-    assert certificates in removed(three.nodes[0].teardown.plan()[1])
-
-    answer_plan = ClusterDestruction.answer_plan  # A member of 2.0 sends only the sentences.
-    monkeypatch.setattr(ClusterDestruction, "answer_plan", lambda *given: {"answer": answer_plan(*given)["answer"]})
-    own, older, _ = three.nodes[0].teardown.plan()
-    assert (bool(removed(own)), older["reached"], removed(older)) == (True, True, [])
-    assert f"remove {certificates} (" in "\n".join(older["steps"])
+def test_plan_has_the_records_of_the_other_members(three: Cluster) -> None:
+    _, other, _ = three.nodes[0].teardown.plan()
+    assert str(three.path(1) / "certificates") in [each.get("path") for each in other["actions"]]
 
 
 def test_data_directories_are_reusable_immediately_after_destroy(three: Cluster) -> None:

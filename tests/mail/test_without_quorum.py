@@ -7,8 +7,6 @@ from contextlib import closing
 import pytest
 
 from raftcluster import Mail, Worker
-from raftcluster.calls import conversation, protocol
-from raftcluster.mail.greylist import remote
 from raftcluster.status import has_leader
 from raftcluster.testing import Cluster
 from tests.support.builders import make_control_server
@@ -53,17 +51,3 @@ def test_listings_say_that_they_may_be_stale():
         assert not any(STALE in run(directory, *words).stderr for words in LISTINGS)
         lose_quorum(cluster)
         assert [run(directory, *words).stderr.count(STALE) for words in LISTINGS] == [1] * len(LISTINGS)
-
-
-def test_worker_keeps_its_fallback_at_a_node_of_2_0(monkeypatch):
-    monkeypatch.setattr(remote, "_FALLBACK_MINOR", protocol.MINOR + 1)
-    monkeypatch.setattr(conversation, "MINOR", protocol.MINOR + 1)
-    monkeypatch.delattr(remote, "_submit_with_fallback")
-    with Cluster(2) as cluster:
-        lose_quorum(cluster)
-        mail = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
-        with Worker(cluster.worker(0).path, on_unavailable="defer") as worker:
-            assert worker.greylist.check(**mail, deadline=1).action == "defer"
-            assert worker.greylist.check_many([Mail(**mail)], deadline=1)[0].action == "defer"
-        cluster[0].maillog.flush()
-        assert sum(each.sender == mail["sender"] for each in cluster[0].maillog.read()) == 2, "the node has answered"

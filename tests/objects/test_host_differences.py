@@ -13,13 +13,9 @@ import pytest
 
 import raftcluster
 from raftcluster import Incomplete, OutcomeUnknown, Refusal, Rejected
-from raftcluster.internal.machines.confinement import has_consistent_results
-from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS, SAFE_DEFAULTS
 from raftcluster.lifecycle.deferred_imports import perform_imports
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.testing import Cluster
-from tests.support.features import enabled_features, older_version
-from tests.support.helpers import eventually
 
 real_nodes = pytest.mark.usefixtures("real_nodes")
 
@@ -180,52 +176,3 @@ def test_optional_module_does_not_prevent_the_start(top: str, body: str, tmp_pat
 def test_node_does_not_open_without_a_module_of_its_commands(tmp_path: Path) -> None:
     with pytest.raises(Refusal, match="absent_module"):
         Cluster(1, application(tmp_path, *NEEDED[0]), mail=False, replay=False)
-
-
-class Lists(Replicated, name="lists"):
-    rows = Table(list[int])
-
-    @command
-    def append(self, number: int) -> list[int]:
-        self.rows["all"] = [*self.rows.get("all", []), number]
-        return self.rows["all"]
-
-    @command
-    def forget_to_store(self) -> None:
-        self.rows["all"].append(0)
-
-    @command
-    def meet_new_rule(self, is_refused: bool) -> None:
-        if is_refused and has_consistent_results():
-            raise Rejected("by a new rule")
-
-
-@pytest.mark.slow
-@real_nodes
-@pytest.mark.parametrize("lacking", [CONSISTENT_RESULTS, SAFE_DEFAULTS])
-def test_alarm_names_commands_that_new_rules_will_refuse_while_a_downgrade_is_possible(lacking: str) -> None:
-    with older_version(lacking):
-        cluster = Cluster(2, Lists(), mail=False, replay=False)
-    with cluster:
-        cluster.stop(0)
-        node = cluster.start(0)
-        lists = Lists(node)
-        assert [lists.append(1), lists.append(2)] == [[1], [1, 2]]
-        batch = lists.meet_new_rule.batch()
-        batch.add(is_refused=False)
-        batch.add(is_refused=True)
-        assert batch.call() == [None, None]
-        expected = ["lists.meet_new_rule"]
-        if lacking == SAFE_DEFAULTS:
-            lists.forget_to_store()
-            expected.append("lists.forget_to_store")
-        eventually(lambda: all(each in node.status()["alarms"].get("machine", "") for each in expected))
-        assert "lists.append" not in node.status()["alarms"]["machine"]
-        assert lacking not in enabled_features(node)
-        node.verify().check()
-
-        cluster.stop(1)
-        cluster.start(1)
-        eventually(lambda: CONSISTENT_RESULTS in enabled_features(node))
-        assert lists.append(3) == [1, 2, 3]
-        eventually(lambda: not node._machines.watch.alarms())

@@ -88,12 +88,11 @@ def test_stalled_client_does_not_block_watches_or_greylist_checks(server, worker
     eventually(lambda: not server._tasks, what="the waiting watches end with their connection")
 
 
-@pytest.mark.parametrize(("minor", "kind"), [(protocol.OLDEST_MINOR, protocol.ITEM), (protocol.MINOR, protocol.PAGE)])
-def test_list_stream_pauses_after_one_mebibyte_of_unread_items(server, minor, kind):
-    with RawClient(server.path, minor) as raw:
+def test_list_stream_pauses_after_one_mebibyte_of_unread_items(server):
+    with RawClient(server.path) as raw:
         raw.send([1, "config.history", {"key": "large"}, None])
         for number, reply in ((2, [1, protocol.MORE, 2, None]), (3, [1, protocol.CANCEL, None, None])):
-            assert [raw.receive()[1] for _ in range(2)] == [kind] * 2
+            assert [raw.receive()[1] for _ in range(2)] == [protocol.PAGE] * 2
             raw.send([number, "config.keys", {}, None])
             assert raw.receive()[0] == number
             raw.send(reply)

@@ -200,12 +200,12 @@ def test_stream_sends_at_most_one_window_of_unacknowledged_items(node: LocalNode
 def test_blocked_stream_ends_when_the_client_cancels_or_disconnects(
     node: LocalNode, server: WorkerServer, how: str
 ) -> None:
-    for number in range(3 * limits.WORKER_WINDOW):
-        node.config.set("key", number)
-    with RawClient(server.path, protocol.OLDEST_MINOR) as raw:  # A newer client would get all items in one page.
+    for number in range(12):  # Each change fills a page, and the node pauses once a mebibyte is unread.
+        node.config.set("key", bytes([number]) * 256 * limits.KIB)
+    with RawClient(server.path) as raw:
         raw.send([1, "config.history", {"key": "key"}, None])
-        for _ in range(limits.WORKER_WINDOW):
-            assert raw.receive()[1] == protocol.ITEM
+        assert raw.receive()[1] == protocol.PAGE
+        assert server._queues.listings.running == 1
         if how == "cancelled":
             raw.send([1, "cancel", None, None])
             eventually(lambda: server._queues.listings.running == 0)

@@ -55,7 +55,7 @@ def test_each_call_of_an_outdated_client_is_refused(node, tmp_path, caplog, kind
                 assert type(error) is MissingPrivilege
                 assert "upgrade raftcluster for this client" in error.remedy
     assert node.config.keys() == []
-    assert caplog.text.count("runs a release before 2.0") == 1
+    assert caplog.text.count("runs a release before 3.0") == 1
 
 
 @pytest.mark.slow
@@ -76,11 +76,11 @@ def test_client_refuses_an_outdated_node(node, tmp_path, monkeypatch):
             lambda: asyncio.run(client.config.aset("a", 1)),
             lambda: list(client.logs()),
         ):
-            with pytest.raises(Unavailable, match=r"before 2\.0.*restart the node.*to 2\.0 first, or stop "):
+            with pytest.raises(Unavailable, match=r"before 3\.0.*restart the node.*to 3\.0 first, or stop "):
                 call()
         # The node is running, so `destroy --this-host` must neither wait for it to exit nor go on without it.
         destruction = CommandLineClient(server.path).host_destruction()
-        with pytest.raises(Unavailable, match=r"before 2\.0.*run this command again"):
+        with pytest.raises(Unavailable, match=r"before 3\.0.*run this command again"):
             host_teardown.call_if_running(tmp_path, lambda: destruction.destroy_this_host("", dry_run=True))
     assert node.config.keys() == []
 

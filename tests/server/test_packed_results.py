@@ -1,4 +1,4 @@
-"""However a result is packed, its client gets the plain form of it, and a client of 2.0 gets only what it knows."""
+"""However a result is packed, its client gets the plain form of it."""
 
 from __future__ import annotations
 
@@ -141,18 +141,12 @@ def test_worker_gets_the_results_of_the_node(node, server):
 
 
 @pytest.mark.slow
-def test_only_a_new_client_gets_tables_and_pages(node, server):
-    notifications = plain(node.notifications.list())
-    (change,) = plain(node.config.history("key/1"))
-    with RawClient(server.path, protocol.OLDEST_MINOR) as old, RawClient(server.path) as new:
-        for client in (old, new):
-            client.send([1, "notifications.list", {}, None])
-        assert old.receive() == [1, protocol.VALUE, notifications]
-        assert new.receive()[1] == protocol.TABLE
-        for client in (old, new):
-            client.send([2, "config.history", {"key": "key/1"}, None])
-        assert [old.receive(), old.receive()] == [[2, protocol.ITEM, change], [2, protocol.END, None]]
-        assert [new.receive()[1], new.receive()[1]] == [protocol.PAGE, protocol.END]
+def test_records_are_sent_as_tables_and_pages(server):
+    with RawClient(server.path) as raw:
+        raw.send([1, "notifications.list", {}, None])
+        assert raw.receive()[1] == protocol.TABLE
+        raw.send([2, "config.history", {"key": "key/1"}, None])
+        assert [raw.receive()[1], raw.receive()[1]] == [protocol.PAGE, protocol.END]
 
 
 @pytest.mark.slow

@@ -34,17 +34,17 @@ def test_identical_hello_messages_are_compatible() -> None:
         assert handshake.check_hello(OURS, theirs, KINDS) == theirs
 
 
-@pytest.mark.parametrize("version", [None, "0.7.0", "0.9.1", 1, "1.0.0", "2.0.0", "10.0.0"])
+@pytest.mark.parametrize("version", [None, "0.7.0", "0.9.1", 1, "1.0.0", "2.0.1", "3.0.0", "20.0.0"])
 @pytest.mark.parametrize("product", ["gateway/0.3", "gateway/4.2"])
-def test_link_is_refused_exactly_if_the_peer_is_older_than_2_0(version: object, product: str) -> None:
+def test_link_is_refused_exactly_if_the_peer_is_older_than_3_0(version: object, product: str) -> None:
     theirs = {name: value for name, value in (OURS | {"version": version, "product": product}).items() if value}
     ordinary, accepting_reverse = (OURS, theirs), (OURS, theirs | handshake.REVERSE)
     dialing_reverse = [(OURS | handshake.REVERSE, theirs | {"kind": kind}) for kind in (RAFT, JOIN)]
     for ours, other in (ordinary, accepting_reverse, *dialing_reverse):
-        if version in ("2.0.0", "10.0.0"):
+        if version in ("3.0.0", "20.0.0"):
             assert handshake.check_hello(ours, other, KINDS) == other
         else:
-            with pytest.raises(Refused, match=r"upgrade all hosts to 2\.0 first, or stop the nodes on all hosts"):
+            with pytest.raises(Refused, match=r"upgrade all hosts to 3\.0 first, or stop the nodes on all hosts"):
                 handshake.check_hello(ours, other, KINDS)
 
 

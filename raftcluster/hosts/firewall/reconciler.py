@@ -162,9 +162,7 @@ class FirewallReconciler(Background):
             # This step also forgets a member that it moves to `removed`, so `update` reports that change.
             self._known.keep_removed(wanted.removed, int(time.time()))
             if self._known.update(wanted.members, wanted.links, self._resolve, wanted.joined_from):
-                # Empty fields are left out, because release 2.0 discards a file that has the field `removed`.
-                stored = {name: each for name, each in asdict(self._known).items() if each}
-                self._directory.write(FILE, json.dumps(stored).encode())
+                self._directory.write(FILE, json.dumps(asdict(self._known)).encode())
             table = self._wanted_table(wanted)
             if self._closed.is_set():  # the table may have been removed for good during the name lookups
                 return

@@ -94,13 +94,11 @@ class TargetHost:
                 subject=self.name,
                 remedy="see `raftcluster preflight` for the command that installs them",
             )
-        if found.installed and found.copied == artefact.hash:  # This is how a host returns to its release of 2.0.
-            return
         if not has_python(artefact):
             raise Refusal(
                 f"{self.name} cannot install the artefact of version {artefact.version}, which has no Python",
                 subject=self.name,
-                remedy=f"build a new one (`raftcluster artefact FOLDER`), or push it with version {artefact.version}",
+                remedy="build a new one (`raftcluster artefact FOLDER`)",
             )
         self._check_platform(artefact)
         if found.noexec:

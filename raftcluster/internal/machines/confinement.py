@@ -14,8 +14,7 @@ position in the log.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any, Final
 
 from raftcluster.errors import Rejected, StorageRefusal
@@ -106,19 +105,6 @@ def has_strict_guarantees() -> bool:
     """Like `has_safe_defaults`, for `raftcluster.strict-guarantees`. Without it, the rules of release 3.0 apply."""
     confinement = _thread.confinement
     return confinement is None or confinement.has_strict_guarantees
-
-
-@contextmanager
-def latest_rules() -> Iterator[None]:
-    """Apply all rules of this release in the block. The caller is a command's trial run, and must undo its writes."""
-    confinement = _thread.confinement
-    assert confinement is not None, "only a command has earlier rules"
-    earlier = (confinement.has_safe_defaults, confinement.has_consistent_results)
-    confinement.has_safe_defaults = confinement.has_consistent_results = True
-    try:
-        yield
-    finally:
-        confinement.has_safe_defaults, confinement.has_consistent_results = earlier
 
 
 def may_depend_on_host(error: BaseException) -> bool:

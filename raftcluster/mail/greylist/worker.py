@@ -65,7 +65,7 @@ from raftcluster.mail.greylist.stages.sliced_list import (
     SliceSteps,
     slices,
 )
-from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, is_undecided, undecided
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 from raftcluster.mail.text import cut
 
 _UNSENT: Final = (Unavailable, Unsendable)
@@ -137,7 +137,7 @@ class WorkerChecker(Checker):
         except _UNSENT as error:
             return self._without_node(connection, mail, error)
         if kind == VALUE:
-            return self._from_node(connection, [mail], value)[0]
+            return self._from_node(value)
         return self._without_node(connection, mail, value)
 
     def wait_all(self, mails: list[Mail], deadline: float) -> list[Verdict]:
@@ -229,7 +229,7 @@ class WorkerChecker(Checker):
         """Pass on what a single check would return or raise for each of the valid mails that share this answer."""
         indexes, kind, value = answer
         if kind == VALUE:
-            callback(indexes, self._from_node(connection, [mails[index] for index in indexes], value))
+            callback(indexes, [self._from_node(value)] * len(indexes))
         elif isinstance(value, _UNDECIDED) and not _lacks_greylist(connection):
             callback(indexes, self._undecided(connection, [mails[index] for index in indexes], value))
         else:
@@ -261,23 +261,18 @@ class WorkerChecker(Checker):
     def _call_back(self, callback: OnAnswers, connection: NodeConnection, mail: Mail, kind: int, value: Value) -> None:
         answer: Answer
         try:
-            if kind == VALUE:
-                (answer,) = self._from_node(connection, [mail], value)
-            else:
-                answer = self._without_node(connection, mail, value)
+            answer = self._from_node(value) if kind == VALUE else self._without_node(connection, mail, value)
         except RaftclusterError as error:
             answer = error
         callback(ONLY, (answer,))
 
-    def _from_node(self, connection: NodeConnection, mails: list[Mail], value: Value) -> list[Verdict]:
-        """Return the verdicts for mails that share the node's answer `value`."""
+    def _from_node(self, value: Value) -> Verdict:
+        """Return the verdict in the node's answer `value`."""
         known, verdict = self._last
         if verdict is None or known != value:
             verdict = Verdict(*value)
             self._last = value, verdict
-        if self._on_unavailable not in (None, verdict.action) and is_undecided(verdict):  # The node runs 2.0.
-            return self._fall_back(connection, mails, verdict.reason, "the cluster did not decide", verdict.reason)
-        return [verdict] * len(mails)
+        return verdict
 
     def _without_node(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
         """Return the fallback verdict for a check that the node did not decide.
@@ -298,25 +293,20 @@ class WorkerChecker(Checker):
         return verdicts
 
     def _decide_alone(self, connection: NodeConnection, mails: list[Mail], error: RaftclusterError) -> list[Verdict]:
-        knows_settings = "without" in connection.last_info
-        has_met_node = knows_settings or connection.about is not None
-        cause = "the node did not decide" if has_met_node else "this worker has never reached its node"
-        kind = type(error).__name__ if knows_settings else ""
-        return self._fall_back(connection, mails, error.code, f"{cause}: {error}", kind)
-
-    def _fall_back(
-        self, connection: NodeConnection, mails: list[Mail], reason: str, cause: str, kind: str
-    ) -> list[Verdict]:
-        """Return the verdicts for mails that nobody has decided. `cause` is logged once a minute for each `kind`."""
+        """Return the verdicts for mails that nobody has decided. Each kind of `error` is logged once a minute."""
         if all(mail.authenticated for mail in mails):
             return [_AUTHENTICATED] * len(mails)
         about = connection.last_info
         action, delay, text = about.get("without", (PASS, _DEFAULTS.delay, _DEFAULTS.text))
         action = self._on_unavailable or cast("Action", action)
         effect = "passes without greylisting" if action == PASS else "is deferred"
-        _warnings.warning(f"mail {effect}, because {cause}", kind=kind)
+        knows_settings = "without" in about
+        has_met_node = knows_settings or connection.about is not None
+        cause = "the node did not decide" if has_met_node else "this worker has never reached its node"
+        kind = type(error).__name__ if knows_settings else ""
+        _warnings.warning(f"mail {effect}, because {cause}: {error}", kind=kind)
         return [
-            _AUTHENTICATED if mail.authenticated else undecided(action, reason, delay, text, mail.recipient)
+            _AUTHENTICATED if mail.authenticated else undecided(action, error.code, delay, text, mail.recipient)
             for mail in mails
         ]
 

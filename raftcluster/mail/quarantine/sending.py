@@ -17,8 +17,6 @@ from raftcluster.mail.quarantine.messages import check_arguments, to_reason
 
 PART_BYTES: Final = 256 * KIB
 """Size of a part. A message up to this size is sent in the call itself."""
-_CLIENT_MINOR: Final = 10
-"""The lowest revision of the protocol at which a node accepts the argument `client`."""
 
 
 def send_to_hold(
@@ -35,7 +33,7 @@ def send_to_hold(
     check_arguments(envelope, message, reason, client)
     check_deadline(deadline)
     about: dict[str, Value] = {"envelope": envelope.values(), "reason": reason, "malware": bool(malware)}
-    if client and _node_minor(node, deadline) >= _CLIENT_MINOR:  # A remark for the log must not fail the hold.
+    if client:
         about["client"] = client
     if len(message) <= PART_BYTES:
         return str(node.call("quarantine.hold", message=bytes(message), deadline=deadline, **about))
@@ -51,11 +49,3 @@ def send_to_hold(
         else:  # The node has restarted. If it had held the message before, it will return the same id.
             offset = 0
     raise Unavailable("timed out sending the message to the node", subject="deadline", remedy="try again")
-
-
-def _node_minor(node: NodeClient, seconds: float) -> int:
-    connection = node.connection()
-    try:
-        return int(connection.wait_about(node.patience(seconds))["minor"])
-    finally:
-        node.release(connection)

@@ -55,10 +55,7 @@ class Comparison(NamedTuple):
 
 def ask(stream: TlsStream, token: Token, inventory: Inventory) -> Comparison:
     """Compare the host's `inventory` with the cluster, on a new connection to a verified member. Raises its refusal."""
-    opening = stream.receive()
-    challenge = field(opening, "nonce", bytes)
-    if not opening.get("compares"):  # The member runs release 2.0.
-        return Comparison()
+    challenge = field(stream.receive(), "nonce", bytes)
     assert stream.peer_certificate is not None, "the member is verified"
     nonce = secrets.token_bytes(NONCE_BYTES)
     stream.send(

@@ -129,7 +129,7 @@ class Joined:
     """With `keep_data`, the names of the host's data that the cluster lacks, or has with other content.
 
     The keys are `config`, `greylist settings`, `list entries`, `list files`, `quarantine settings` and `objects`, each
-    only if it has names. After a join by files, or through a member of 2.0, it also names what both have alike.
+    only if it has names. After a join by files, it also names what both have alike.
     """
 
 

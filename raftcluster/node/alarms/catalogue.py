@@ -814,8 +814,7 @@ _YOUR_OWN_PROGRAM: Final = (
         is_shared=True,
         meaning="""
             Within the last minute, one of your [state machines](../python/extensions.md#failures) has failed, or has
-            taken 0.5 s or more for one log entry or one query. During an upgrade of raftcluster, the alarm also names
-            each command that the new release [will refuse](../cluster/upgrade.md#when-you-can-no-longer-downgrade).
+            taken 0.5 s or more for one log entry or one query.
             """,
         remedy="""
             Fix the state machine that the text names. If `health` says that it "has not returned", a restart alone does

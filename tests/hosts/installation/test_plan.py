@@ -222,11 +222,10 @@ def test_host_is_refused_unless_python_and_each_library_are_for_its_platform(nam
     check(fitting)
 
 
-def test_artefact_without_python_serves_only_a_host_that_has_installed_it() -> None:
+def test_artefact_without_python_is_refused() -> None:
     old = replace(ARTEFACT, wheels=ARTEFACT.wheels[1:])
     with pytest.raises(Refusal, match="which has no Python"):
         target(Recorded(), root=True).check(old, InstalledState())
-    target(Recorded(), root=True).check(old, InstalledState(copied=old.hash, installed=True))
 
 
 @pytest.mark.parametrize(("file", "warnings"), [("extension.cpython-315-x86_64-linux-gnu.so", 0), ("extension.pyi", 1)])

@@ -1,4 +1,4 @@
-"""A push refuses to make a node older than 2.0 run beside one that cannot link with it."""
+"""A push refuses to make a node older than 3.0 run beside one that cannot link with it."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ def packaged(version: str) -> InstalledState:
 @pytest.mark.parametrize(
     ("upgrade", "pushed", "hosts", "unnamed", "refused"),
     [
-        (True, "3.0.0", [running("2.0.0"), running("2.0.1")], ["2.0.0"], ""),
-        (True, "3.0.0", [running("2.0.0"), running("1.0.0")], [], "mx1"),
-        (True, "3.0.0", [running("2.0.0")], ["1.0.0"], "other0"),
-        (True, "3.0.0", [running("2.0.0")], [None], "other0"),
-        (True, "3.0.0", [stopped("1.0.0"), stopped("0.4.0")], [], ""),
-        (True, "3.0.0", [stopped("1.0.0"), running("1.0.0")], [], "mx1"),
-        (True, "3.0.0", [running("3.0.0"), stopped("1.0.0")], [], ""),
-        (True, "1.0.0", [running("3.0.0")], [], "mx0"),
-        (False, "3.0.0", [running("1.0.0"), BARE], [], "mx0"),
-        (False, "3.0.0", [BARE], ["1.0.0"], "other0"),
-        (False, "3.0.0", [BARE, packaged("1.0.0")], [], "mx1"),
-        (False, "3.0.0", [BARE, packaged("2.0.0")], ["2.0.0"], ""),
+        (True, "4.0.0", [running("3.0.0"), running("3.0.1")], ["3.0.0"], ""),
+        (True, "4.0.0", [running("3.0.0"), running("2.0.1")], [], "mx1"),
+        (True, "4.0.0", [running("3.0.0")], ["2.0.1"], "other0"),
+        (True, "4.0.0", [running("3.0.0")], [None], "other0"),
+        (True, "4.0.0", [stopped("2.0.1"), stopped("0.4.0")], [], ""),
+        (True, "4.0.0", [stopped("2.0.1"), running("2.0.1")], [], "mx1"),
+        (True, "4.0.0", [running("4.0.0"), stopped("2.0.1")], [], ""),
+        (True, "2.0.1", [running("4.0.0")], [], "mx0"),
+        (False, "4.0.0", [running("2.0.1"), BARE], [], "mx0"),
+        (False, "4.0.0", [BARE], ["2.0.1"], "other0"),
+        (False, "4.0.0", [BARE, packaged("2.0.1")], [], "mx1"),
+        (False, "4.0.0", [BARE, packaged("3.0.0")], ["3.0.0"], ""),
     ],
 )
 def test_push_is_refused_if_nodes_that_cannot_link_would_run_together(

@@ -113,9 +113,8 @@ class DeskSite:
             recipient=recipient,
             instance=instance,
         )
-        # The clock must not jump while the node still works on this mail. In 2.0, the greylist has no backend.
-        greylist = self.cluster[at].greylist
-        endings = getattr(greylist, "_wait_endings", None) or backend_of(greylist).wait_endings
+        # The clock must not jump while the node still works on this mail.
+        endings = backend_of(self.cluster[at].greylist).wait_endings
         eventually(lambda: endings.is_idle)
         return "defer" if answer.startswith("DEFER") else "pass"
 

@@ -15,20 +15,7 @@ from tests.support.checkout import ROOT
 
 _TESTS = ("tests/examples", "tests/e2e/test_web_service.py")
 _PROGRAMS = ("README.md", "docs", "examples", "tests/support/digest_site.py", "tests/support/python_pages.py")
-_UPGRADE_STEPS: dict[str, list[tuple[str, str, str]]] = {
-    "2.0.1": [
-        (
-            "tests/examples/test_objects_guide.py",
-            'assert_not_enabled(lambda: new.pop("b"))',
-            'assert_not_enabled(lambda: new.pop("b", new_value))',
-        ),
-        ("tests/examples/test_watchdog.py", " Rejected\n", " Rejected, Unavailable\n"),
-        ("tests/examples/test_watchdog.py", "raises(Rejected):", "raises(Unavailable):"),
-        # This is no upgrade step. The test builds a private class, which no program of the manual does.
-        ("tests/examples/test_watchdog.py", "ControlServer(node, socket)", "ControlServer(node, socket, dict)"),
-        ("tests/examples/test_watchdog.py", '"control.sock")) as server', '"control.sock", dict)) as server'),
-    ],
-}
+_UPGRADE_STEPS: dict[str, list[tuple[str, str, str]]] = {}
 """The edits that the changelog's steps ask for, by release. Each has its file, the released text, and the new text."""
 
 
