@@ -9,16 +9,13 @@ from __future__ import annotations
 import _socket
 import gc
 import getpass
-import inspect
 import os
 import socket
 import time
 from collections.abc import Generator, Iterator
-from functools import partialmethod
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 from hypothesis import HealthCheck, settings
 
 from raftcluster.consensus import pysyncobj_adapter
@@ -51,9 +48,6 @@ os.getlogin = getpass.getuser
 
 if "JITTER" in os.environ:
     jitter.install(int(os.environ["JITTER"]))
-
-if "mix_stderr" in inspect.signature(CliRunner).parameters:  # click 8.1, in `./run nightly versions`
-    CliRunner.__init__ = partialmethod(CliRunner.__init__, mix_stderr=False)
 
 
 def pytest_report_header() -> str:

@@ -119,7 +119,7 @@ class Settings(msgspec.Struct):
 @pytest.mark.slow
 @pytest.mark.parametrize("what", list(INVALID_CALLS))
 def test_invalid_arguments_are_rejected_before_they_are_proposed(host: LocalHost, config: Config, what: str) -> None:
-    with pytest.raises((Rejected, Unavailable)):
+    with pytest.raises(Unavailable if what == "a deadline that is over" else Rejected):
         INVALID_CALLS[what](config)
     assert host.proposals == 0
     assert not any(host.tables["config"].rows.values())

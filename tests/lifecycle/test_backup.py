@@ -253,9 +253,13 @@ def test_restore_from_a_corrupt_backup_creates_no_directory(tmp_path: Path, file
     with pytest.raises(BackupDamaged):
         restored(tmp_path / "new", file)
     assert not (tmp_path / "new").exists()
-    for wrong in ({"node": "Not A Host"}, {"advertise": ("", 1)}):
-        with pytest.raises((Rejected, Refusal)):
-            restored(tmp_path / "new", file, **wrong)
+
+
+@pytest.mark.parametrize("wrong", [{"node": "Not A Host"}, {"advertise": ("", 1)}])
+def test_restore_with_an_invalid_argument_creates_no_directory(tmp_path: Path, file: Path, wrong: dict) -> None:
+    with pytest.raises(Rejected):
+        restored(tmp_path / "new", file, **wrong)
+    assert not (tmp_path / "new").exists()
 
 
 def test_interrupted_restore_can_be_retried(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,6 @@ from raftcluster.codec import pack
 from raftcluster.errors import (
     LinkRefused,
     RaftclusterError,
-    Refusal,
     Rejected,
     StorageFull,
     StorageRefusal,
@@ -68,8 +67,8 @@ def join_host(cluster: MembershipCluster, token: Token, number: int = 2, **other
     return join(cluster.folder / f"mx{number}", cluster.address, token, **(options | other))
 
 
-def join_refusal(cluster: MembershipCluster, token: Token, **other: Any) -> RaftclusterError:
-    with pytest.raises((Rejected, Refusal)) as caught:
+def join_refusal(cluster: MembershipCluster, token: Token, kind: type = Rejected, **other: Any) -> RaftclusterError:
+    with pytest.raises(kind) as caught:
         join_host(cluster, token, **other)
     view = cluster.view()
     assert len(view.members) == 1, "nothing has changed"
@@ -384,8 +383,7 @@ def test_node_with_a_different_product_or_schema_cannot_join(
     cluster: MembershipCluster, other: dict[str, Any], reason: str, texts: tuple[str, ...]
 ) -> None:
     token = cluster.members.invite("mx2.example.org")
-    error = join_refusal(cluster, token, **other)
-    assert isinstance(error, LinkRefused), reason
+    error = join_refusal(cluster, token, LinkRefused, **other)
     assert error.exit_code == 11, reason
     assert all(text in str(error) for text in texts)
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.errors import LinkRefused, Refusal, Rejected
+from raftcluster.errors import LinkRefused, Rejected
 from raftcluster.membership.joining import join
 from raftcluster.membership.joining.join import write_request
 from raftcluster.membership.state.records import SCHEMA
@@ -50,37 +50,43 @@ def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> part
 
 
 @pytest.mark.parametrize(
-    ("other", "patched", "said"),
+    ("other", "patched", "said", "kind"),
     [
         (
             {"product": "gateway/4.2"},
             {},
             [f"the peer runs {PRODUCT}", "this node gateway/4.2", "its version (after the slash) may differ"],
+            LinkRefused,
         ),
         (
             {},
             {"PROTOCOL": 3, "PROTOCOL_OLDEST": 2},
             ["the peer speaks protocols 1 to 1", "this node 2 to 3", "upgrade the older one"],
+            LinkRefused,
         ),
         (
             {"schema": {each.name: each.schema for each in all_machines(Counter())}},
             {},
             ["counter 'absent' there, 1 here", "in the same schema versions on all nodes"],
+            LinkRefused,
         ),
         (
             {"schema": {**{each.name: each.schema for each in all_machines()}, "greylist": 99}},
             {},
             ["greylist", "there, 99 here", "in the same schema versions on all nodes"],
+            LinkRefused,
         ),
         (
             {},
             {"SCHEMA": 99},
             [f"the cluster's tables have version {SCHEMA}", "this node's 99", f"only version {SCHEMA} may join"],
+            Rejected,
         ),
         (
             {"realm": "dns:example.org"},
             {},
             ["the cluster belongs to 'standalone'", "this node to 'dns:example.org'", "one cluster, one realm"],
+            Rejected,
         ),
     ],
     ids=["product", "protocol", "machines", "machine's version", "schema", "realm"],
@@ -92,16 +98,17 @@ def test_incompatible_join_error_shows_the_mismatch_and_allowed_values(
     other: dict[str, Any],
     patched: Mapping[str, int],
     said: list[str],
+    kind: type,
 ) -> None:
     before, path = members_and_generation(cluster), tmp_path / "mx2"
     token = str(cluster.nodes[0].client.members.invite("mx2"))
     for name, value in patched.items():
         monkeypatch.setattr(join if name == "SCHEMA" else handshake, name, value)
-    with pytest.raises((Rejected, Refusal)) as caught:
+    with pytest.raises(kind) as caught:
         joiner(cluster, path, token, **other)()
     error = caught.value
     assert [each for each in said if each not in str(error)] == [], str(error)
-    if isinstance(error, LinkRefused):
+    if kind is LinkRefused:
         assert error.exit_code == 11
     else:
         assert (error.exit_code, error.code) == (4, "incompatible")

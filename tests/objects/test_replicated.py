@@ -200,9 +200,15 @@ def test_wrong_arguments_raise_type_error(call):
         handle(Bank)[0].add(*call[: len(call) - bool(named)], **named)
 
 
-@pytest.mark.parametrize("command", [None, [], ["add", []], ["add", {"account": 1}], ["total", {}], [".announce", 1]])
+@pytest.mark.parametrize("command", [None, [], [".announce", 1]])
 def test_malformed_command_is_rejected(command):
-    with pytest.raises((Rejected, TryAgain)):  # Other arguments look like a call from another version.
+    with pytest.raises(Rejected, match="malformed"):
+        ObjectHost(Bank).propose("bank", command)
+
+
+@pytest.mark.parametrize("command", [["add", []], ["add", {"account": 1}], ["total", {}]])
+def test_command_with_other_arguments_is_taken_for_a_call_of_another_version(command):
+    with pytest.raises(TryAgain):
         ObjectHost(Bank).propose("bank", command)
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from raftcluster import DataVersion, Migration, Node, OutcomeUnknown, Rejected, Unavailable, backup, join, once
+from raftcluster import DataVersion, Migration, Node, OutcomeUnknown, Unavailable, backup, join, once
 from raftcluster.errors import TryAgain
 from raftcluster.objects import Dict, Replicated, Table, command
 from raftcluster.testing import Cluster
@@ -69,7 +69,7 @@ def restart(cluster, number, *machines):
 
 
 def refusal(call, *arguments, **named):
-    with pytest.raises((Rejected, TryAgain)) as caught:
+    with pytest.raises(TryAgain) as caught:
         call(*arguments, **named)
     return caught.value.code, caught.value.subject
 

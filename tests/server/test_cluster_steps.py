@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from contextlib import ExitStack
 from dataclasses import replace
 
@@ -131,6 +132,21 @@ def test_leaving_without_the_cluster_needs_a_confirmation(obstacle):
         assert cluster[2].cluster_id != former
         cluster.heal() if obstacle == "cut off" else cluster.start(1)
         cluster.client(0).members.remove("mx2")
+
+
+@pytest.mark.nightly
+def test_host_with_the_only_copy_of_held_mail_leaves_only_with_a_confirmation(monkeypatch):
+    with Cluster(2, standalone=True, quarantine=True) as cluster:
+        form(cluster, 1)
+        full, usage = cluster.path(0) / "quarantine", shutil.disk_usage
+        monkeypatch.setattr(shutil, "disk_usage", lambda at: usage(at)._replace(free=0) if at == full else usage(at))
+        message = hold(cluster, 1, "only here")
+        with pytest.raises(Rejected, match="would be lost with mx1: 1") as caught:
+            host(cluster, 1).leave()
+        assert (caught.value.code, host(cluster, 1).state()) == ("not-confirmed", "member")
+        assert len(cluster.client(0).members.list()) == 2
+        host(cluster, 1).leave("test")
+        assert (host(cluster, 1).state(), held(cluster, 1)) == ("standalone", {message})
 
 
 @pytest.mark.nightly

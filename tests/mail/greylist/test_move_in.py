@@ -277,13 +277,13 @@ def test_invalid_csv_rows_are_reported_by_line(site: ImportTarget) -> None:
 
 @pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
 def test_import_rejects_an_invalid_source_file(site: ImportTarget, predecessor: str) -> None:
-    for source in (
-        site.folder,
-        site.folder / "absent",
-        site.file("letter", "Dear Anna"),
-        site.file("cut.gz", b"\x1f\x8b\x08"),
+    for source, kind in (
+        (site.folder, Refusal),
+        (site.folder / "absent", Refusal),
+        (site.file("letter", "Dear Anna"), Rejected),
+        (site.file("cut.gz", b"\x1f\x8b\x08"), Rejected),
     ):
-        with pytest.raises((Rejected, Refusal)) as caught:
+        with pytest.raises(kind) as caught:
             move_in(
                 site.greylist, predecessor, source, config=None if predecessor == "csv" else site.file("config", "")
             )

@@ -407,8 +407,8 @@ def test_import_rejects_files_that_are_not_valid_exports(
 
 
 def test_unreadable_and_endless_files_are_rejected(greylist: Greylist, tmp_path: Path) -> None:
-    for file in (tmp_path, tmp_path / "absent", Path("/dev/zero")):
-        with pytest.raises((Rejected, Refusal)) as caught:
+    for file, kind in ((tmp_path, Refusal), (tmp_path / "absent", Refusal), (Path("/dev/zero"), Rejected)):
+        with pytest.raises(kind) as caught:
             greylist.records.load(file)
         assert caught.value.remedy
 
