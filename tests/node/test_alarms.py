@@ -365,6 +365,28 @@ def test_slow_greylist_checks_raise_a_warning_only_when_frequent(period, expecte
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+@pytest.mark.parametrize("stall", [4, 6, 10])
+def test_stalls_that_keep_returning_leave_no_gap_between_alarms(stall):
+    simulation, counts = AlarmSimulation(), [0, 0]
+    for second in range(150):
+        counts[second % 22 < stall] += 10
+        simulation.faults["b"] = {"checks": CheckCounts(*counts)}
+        simulation.run(1)
+        assert second < 80 or simulation.trackers["b"].shown, second
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outage", [7, 12, 50])
+def test_single_outage_is_not_followed_by_an_alarm_about_late_checks(outage):
+    simulation, counts, found = AlarmSimulation(), [0, 0], []
+    for second in range(outage + 65):
+        counts[second < outage] += 10
+        simulation.faults["b"] = {"checks": CheckCounts(*counts)}
+        found += simulation.run(1)
+    assert found == ["+degraded mx2", "-degraded mx2"]
+
+
 def test_steady_overload_raises_an_alarm_that_clears_afterwards():
     simulation = AlarmSimulation()
     found = []

@@ -176,14 +176,15 @@ class CheckHistory:
         decided = sum(step.decided for step in steps)
         return degraded / (decided + degraded)
 
-    def forget_share(self) -> None:
-        """Discard the samples that `late_share` uses, except for the latest one.
+    def discount_latest(self) -> None:
+        """Leave the failed checks of the latest sample out of `late_share`, because another alarm covers them.
 
-        The failed checks in those samples are already covered by another alarm, such as `degraded`.
+        Those from before that alarm still count. They are too brief to matter after one outage, but reveal outages
+        that keep returning.
         """
-        self._steps = deque([self._steps[-1]])
+        self._steps[-1] = self._steps[-1]._replace(degraded=0)
 
     def clear(self) -> None:
-        """Forget the failed checks so far. Called when another alarm already explains them."""
+        """End the current series, and discount the latest sample. Called when another alarm explains the failures."""
         self._series = None
-        self.forget_share()
+        self.discount_latest()
