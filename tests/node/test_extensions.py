@@ -546,6 +546,17 @@ def test_failing_call_returns_an_error_and_keeps_the_connection_usable(directory
         assert worker.call("mine.echo", text="hello") == "hello"
 
 
+def test_call_may_have_annotations_that_only_type_checkers_know(directory: Path) -> None:
+    module: dict[str, Any] = {}
+    source = "def count(self: Mine, jobs: Sequence[str]) -> Count: return len(jobs)"
+    exec(compile(source, "mine.py", "exec", dont_inherit=True), module)  # noqa: S102 - Ours are only strings.
+    extension = extension_class(calls=[Call("mine.count", run=module["count"])])
+    with serve(directory, extension), Worker(directory / "workers.sock", timeout=20) as worker:
+        assert worker.call("mine.count", jobs=["backup"]) == 1
+        with pytest.raises(Rejected, match="jobs"):
+            worker.call("mine.count")
+
+
 def test_closing_a_stream_early_stops_its_generator(directory: Path, caplog: Any) -> None:
     ended = threading.Event()
     released = threading.Event()
