@@ -296,6 +296,29 @@ def test_logger_of_the_applications_class_is_constructed_once_and_keeps_its_stat
     assert constructed == [logger.name]
 
 
+def test_handle_of_the_applications_class_sees_each_record_once(monkeypatch):
+    handled = []
+
+    class RedactingLogger(logging.Logger):
+        def handle(self, record):
+            record.msg = f"redacted {record.msg}"
+            super().handle(record)
+
+        def callHandlers(self, record):  # noqa: N802
+            handled.append(record.msg)
+
+    manager = logging.Manager(logging.root)
+    manager.setLoggerClass(RedactingLogger)
+    monkeypatch.setattr(logging.Logger, "manager", manager)
+    loggers = get_logger("raftcluster.redacted"), get_queued_logger("raftcluster.redacted")
+    monkeypatch.undo()
+    for logger in loggers:
+        logger.warning("text")
+        on_library_thread(logger.warning, "text")
+    assert process_queue()._wait(SECONDS) is None
+    assert handled == ["redacted text"] * 4
+
+
 def test_record_names_its_caller_and_the_stack_names_the_real_files(handler):
     stack, places = [], []
     handler.addFilter(lambda record: places.append(record.pathname) or stack.extend(traceback.extract_stack()))

@@ -11,7 +11,6 @@ handler that the application adds to one of these loggers.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -56,7 +55,8 @@ class _QueuedLogger(logging.Logger):
         return self._target.makeRecord(*arguments, **named)
 
     def handle(self, record: logging.LogRecord) -> None:
-        _enqueue(self._target, record)
+        # The record has not passed the target's `handle`, which a subclass may override.
+        process_queue().put(partial(type(self._target).handle, _unqueued(self._target)), record)
 
 
 class QueuedHandler(logging.Handler):
@@ -91,18 +91,15 @@ class _Router(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Handle the record, and tell the logger to drop it. A faulty handler does not fail the call that logs."""
+        deliver = partial(logging.Logger.handle, _unqueued(self._logger))  # A subclass's `handle` has already run.
         if is_library_thread():
-            _enqueue(self._logger, record)
+            process_queue().put(deliver, record)
             return False
         try:
-            application_context().run(_delivery(self._logger), record)
+            application_context().run(deliver, record)
         except Exception:  # noqa: BLE001 - The application's handlers and filters may raise anything.
             report_failure(record)
         return False
-
-
-def _enqueue(logger: logging.Logger, record: logging.LogRecord) -> None:
-    process_queue().put(_delivery(logger), record)
 
 
 def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
@@ -110,8 +107,8 @@ def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
     return [*logger.handlers, *inherited]
 
 
-def _delivery(logger: logging.Logger) -> Callable[[logging.LogRecord], None]:
-    """Return a function that handles a record as the logger is configured now, without a queue.
+def _unqueued(logger: logging.Logger) -> logging.Logger:
+    """Return a copy that handles a record as the logger is configured now, without a queue.
 
     Calling the handlers directly would bypass subclasses of `Logger`, and the error trackers that patch that class.
     """
@@ -121,4 +118,4 @@ def _delivery(logger: logging.Logger) -> Callable[[logging.LogRecord], None]:
     copy.propagate = False
     copy.handlers = _handlers_of(logger)
     copy.filters = [each for each in logger.filters if not isinstance(each, _Router)]
-    return partial(logging.Logger.handle, copy)
+    return copy
