@@ -199,8 +199,13 @@ Context = ssl.SSLContext
 
 WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 """The errors that a non-blocking socket raises when a read or write would block."""
-HOST_ROOTS: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem")
-"""The file of trusted roots on Debian, on Red Hat and on SUSE. Other distributions use one of these."""
+HOST_ROOTS: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+)
+"""The file of trusted roots on Debian, on Red Hat, on Fedora and on SUSE. Other distributions use one of these."""
 
 
 def connect_external(
