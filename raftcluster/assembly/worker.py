@@ -14,39 +14,34 @@ which cannot be retried and raise `OutcomeUnknown`.
 
 from __future__ import annotations
 
-import concurrent.futures  # noqa: F401 - Leases use it, and `import_later` covers only the package's own code.
 import os
-from typing import Final, Literal, NoReturn
+from typing import Literal, NoReturn
 
-# The check is imported now, because it needs the C extension, whose file cannot be read in advance.
+# All that a worker's calls use is imported now, because the process may chroot, or the package may be upgraded.
+# ruff: noqa: F401
+import webencodings
+
+import raftcluster.calls.preparation
+import raftcluster.calls.remote_tables
+import raftcluster.calls.remote_wait_queues
+import raftcluster.config.registration
+import raftcluster.config.worker
+import raftcluster.leases.holder
+import raftcluster.leases.remote
+import raftcluster.mail.greylist.lists.file_syntax
+import raftcluster.mail.greylist.lists.remote
 import raftcluster.mail.greylist.records.postfix_log
-import raftcluster.mail.greylist.worker  # noqa: F401
+import raftcluster.mail.greylist.records.record_file
+import raftcluster.mail.greylist.records.remote
+import raftcluster.mail.greylist.worker
+import raftcluster.mail.quarantine.remote
+import raftcluster.mail.quarantine.sending
+import raftcluster.node.machine_calls
+import raftcluster.notifications.remote
 from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.calls.socket_clients import LastingClient
-from raftcluster.internal.system.pinned_code import import_later
 from raftcluster.mail.maillog import remote as maillog
 from raftcluster.mail.maillog.worker import WorkerMailLog
-
-
-def _import_parts() -> None:
-    """Import all that a worker's other calls use, including what the parts put off for the sake of a node."""
-    import raftcluster.calls.preparation
-    import raftcluster.calls.remote_tables
-    import raftcluster.calls.remote_wait_queues
-    import raftcluster.config.registration
-    import raftcluster.config.worker
-    import raftcluster.leases.holder
-    import raftcluster.leases.remote
-    import raftcluster.mail.quarantine.remote
-    import raftcluster.mail.quarantine.sending
-    import raftcluster.node.machine_calls
-    import raftcluster.notifications.remote  # noqa: F401
-
-
-_load_parts: Final = import_later(
-    _import_parts, ("calls", "config", "internal", "leases", "mail.quarantine", "node.machine_calls", "notifications")
-)
-"""Creating a worker calls it, so that no call imports anything. It works even after a chroot or an upgrade."""
 
 
 class Worker(RemoteNode):
@@ -65,8 +60,7 @@ class Worker(RemoteNode):
     the code `without-mail`.
 
     A worker has one socket for each thread that calls at the same time, and keeps 16 of them afterward. Signal handlers
-    and destructors may call it. `greylist.lists` and `greylist.records` are imported at their first use, so read these
-    attributes before a `chroot`.
+    and destructors may call it.
 
     A change without an `author` is recorded under the worker's user id. A function that you give to `config.apply` sees
     a change within 0.5 s. A call without a deadline, such as `status`, waits up to 120 s for a node that hangs. After a
@@ -101,7 +95,6 @@ class Worker(RemoteNode):
         Raises:
             Rejected: `on_unavailable` is neither `pass` nor `defer`.
         """
-        _load_parts()
         super().__init__(LastingClient(path, timeout, patience, self._on_fork), on_unavailable)
         self._client.know(maillog.CALLS)
         self.maillog = WorkerMailLog(self._client)  # pyright: ignore[reportAttributeAccessIssue]

@@ -6,11 +6,15 @@ would silently change letters.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["webencodings"]
+
 import io
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, Literal
+
+import webencodings
 
 from raftcluster.errors import Rejected
 
@@ -41,8 +45,6 @@ def decode(
     Raises:
         Rejected: The file is not text. All text before the fault has been yielded, so read to the end before storing.
     """
-    import webencodings  # Lazy, because most commands read no file.
-
     decoder = webencodings.IncrementalDecoder("utf-8", errors)
     newlines = io.IncrementalNewlineDecoder(None, translate=True)
     line = 1

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 __lazy_modules__ = ["raftcluster.lifecycle.forming.roster", "raftcluster.membership.joining"]
 
+import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -16,9 +17,11 @@ from raftcluster.errors import Refusal, StorageFull
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import note_start_by_owner, other_owner, owner_remedy
+from raftcluster.internal.system.eager_imports import resolve_lazy_imports
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.forming.roster import Roster, secret_faults
 from raftcluster.lifecycle.interruptions import check_finished
+from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import creation
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.reconciliation.reconciler import GENESIS, check_not_removed
@@ -40,6 +43,22 @@ def read_metadata(directory: DataDirectory) -> dict[str, Any]:
     metadata = directory.read_node()
     check_not_removed(directory, metadata)
     return metadata
+
+
+def import_for_commands(machine: StateMachine) -> None:
+    """Perform the lazy imports of the modules that define `machine`. Raises `Refusal` if that fails.
+
+    A host that lacks such a module would fail a command that the others apply. Stopping the node at that point is no
+    remedy: if all hosts lack the module, one call would stop them all. Refusing to start costs only this host.
+    """
+    for name in dict.fromkeys(each.__module__ for each in type(machine).__mro__):
+        if name in sys.modules and name.partition(".")[0] not in ("raftcluster", *sys.stdlib_module_names):
+            try:
+                resolve_lazy_imports(sys.modules[name])
+            except ImportError as error:
+                text = f"{name}, which defines the state machine {machine.name!a}, needs a module: {error}"
+                remedy = "install that module on this host, or import it inside the function that uses it"
+                raise Refusal(text, subject=machine.name, remedy=remedy) from error
 
 
 def current_roster(metadata: dict[str, Any], roster: Roster | None) -> Roster | None:

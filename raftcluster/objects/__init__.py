@@ -38,35 +38,42 @@ and `naming` creates several objects from one class. `text_enums` makes the comm
 same results as they did then.
 """
 
-from typing import TYPE_CHECKING
+from raftcluster.internal.waiting.cursors import FellBehind
+from raftcluster.objects.batch import CallBatch
+from raftcluster.objects.containers import Counter, Dict, Set
+from raftcluster.objects.encoding import StoredAs
+from raftcluster.objects.methods import BoundMethod, command, read
+from raftcluster.objects.naming import named
+from raftcluster.objects.queue import DeadLetter, Delivery, Queue, QueueFull
+from raftcluster.objects.random_numbers import Random
+from raftcluster.objects.rate_limit import RateExceeded, RateLimit
+from raftcluster.objects.replicated import Replicated
+from raftcluster.objects.table import BoundTable, NoSuchKey, Table
+from raftcluster.objects.watch import AsyncWatch, Change, Watch
 
-from raftcluster.internal import lazy
-
-# A node imports a few modules of this package in any case, and the rest only if the application has objects.
-if TYPE_CHECKING:
-    from raftcluster.internal.waiting.cursors import FellBehind as FellBehind
-    from raftcluster.objects.batch import CallBatch as CallBatch
-    from raftcluster.objects.containers import Counter as Counter
-    from raftcluster.objects.containers import Dict as Dict
-    from raftcluster.objects.containers import Set as Set
-    from raftcluster.objects.encoding import StoredAs as StoredAs
-    from raftcluster.objects.methods import BoundMethod as BoundMethod
-    from raftcluster.objects.methods import command as command
-    from raftcluster.objects.methods import read as read
-    from raftcluster.objects.naming import named as named
-    from raftcluster.objects.queue import DeadLetter as DeadLetter
-    from raftcluster.objects.queue import Delivery as Delivery
-    from raftcluster.objects.queue import Queue as Queue
-    from raftcluster.objects.queue import QueueFull as QueueFull
-    from raftcluster.objects.random_numbers import Random as Random
-    from raftcluster.objects.rate_limit import RateExceeded as RateExceeded
-    from raftcluster.objects.rate_limit import RateLimit as RateLimit
-    from raftcluster.objects.replicated import Replicated as Replicated
-    from raftcluster.objects.table import BoundTable as BoundTable
-    from raftcluster.objects.table import NoSuchKey as NoSuchKey
-    from raftcluster.objects.table import Table as Table
-    from raftcluster.objects.watch import AsyncWatch as AsyncWatch
-    from raftcluster.objects.watch import Change as Change
-    from raftcluster.objects.watch import Watch as Watch
-else:
-    __getattr__, __dir__ = lazy.attach(together=True)
+__all__ = [
+    "AsyncWatch",
+    "BoundMethod",
+    "BoundTable",
+    "CallBatch",
+    "Change",
+    "Counter",
+    "DeadLetter",
+    "Delivery",
+    "Dict",
+    "FellBehind",
+    "NoSuchKey",
+    "Queue",
+    "QueueFull",
+    "Random",
+    "RateExceeded",
+    "RateLimit",
+    "Replicated",
+    "Set",
+    "StoredAs",
+    "Table",
+    "Watch",
+    "command",
+    "named",
+    "read",
+]

@@ -16,13 +16,12 @@ from raftcluster.node import machine_calls, node_calls, web_calls
 from raftcluster.node import remote as teardown
 from raftcluster.node.backend import NodeBackend
 from raftcluster.notifications import remote as notifications
+from raftcluster.server.metrics import read_metrics
 from raftcluster.server.web import desk_links, tokens
 
 
 def _metrics(node: NodeBackend) -> Value:
     """Return the node's metrics, for a `MetricsCollector` in another process."""
-    from raftcluster.server.metrics import read_metrics  # Most nodes are never asked for them.
-
     return read_metrics(node, node.api.status())
 
 

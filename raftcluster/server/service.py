@@ -26,8 +26,8 @@ from raftcluster.internal.arguments import to_address
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import malloc
 from raftcluster.internal.system.directory_owner import check_may_run_node
+from raftcluster.internal.system.eager_imports import resolve_own_lazy_imports
 from raftcluster.internal.system.install_advice import extra_remedy
-from raftcluster.internal.system.pinned_code import pin_code
 from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
@@ -171,6 +171,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
                 self._start_servers(starting, probes)
                 for extension in self._backend.extensions:
                     starting.enter_context(extension.serving(self._wait_before_listening))
+            resolve_own_lazy_imports()  # The servers have loaded further modules.
             self._handover.end_restart()
             # An administrator may stop another member once this service has started, so this node must vote by then.
             self._backend.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
@@ -221,7 +222,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         def is_stopped() -> bool:
             return not self._stop.empty()
 
-        pin_code()  # The wait may outlast an upgrade of the package.
+        resolve_own_lazy_imports()  # The wait may outlast an upgrade of the package.
         self._waiting = Waiting("asking the listed hosts")
         assert self._mark is not None
         host = EmptyHost(self._path, self._roster, self._mark, self._product, self._join, is_stopped, report)

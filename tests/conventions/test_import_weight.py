@@ -1,4 +1,4 @@
-"""A program loads the libraries of the greylist only if it uses the greylist, and a client loads little."""
+"""A node and a worker import nothing after their start, and a command loads none of a node's libraries."""
 
 from __future__ import annotations
 
@@ -79,14 +79,13 @@ CONFINED_WORKER = """
 import sys
 from importlib.machinery import PathFinder
 from pathlib import Path
-import webencodings  # The library imports it only when it reads a file.
 from raftcluster import Worker, objects
 
 class Visits(objects.Counter, name="visits"): ...
 
 with Worker(sys.argv[1], timeout=60) as worker:
-    lists, records = worker.greylist.lists, worker.greylist.records
     sys.meta_path.remove(PathFinder)  # As after a chroot, no further module's file can be found.
+    lists, records = worker.greylist.lists, worker.greylist.records
     file = Path(sys.argv[2])
     file.write_text("192.0.2.0/24\\n")
     lists.load(file, about="client")
@@ -144,7 +143,7 @@ def test_blocking_calls_of_a_worker_resolve_no_lazy_import(tmp_path: Path) -> No
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_worker_that_has_read_the_rare_parts_needs_no_further_module(tmp_path: Path) -> None:
+def test_rare_calls_of_a_worker_need_no_further_module(tmp_path: Path) -> None:
     with Cluster(1, replay=False) as cluster:
         command = [sys.executable, "-c", CONFINED_WORKER, cluster.worker(0).path, tmp_path / "file"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
@@ -224,13 +223,11 @@ import shutil, sys
 from importlib.machinery import PathFinder
 from pathlib import Path
 import raftcluster
-from raftcluster.internal.system.pinned_code import import_lazy_modules
 
 path, installed, change = sys.argv[1:4]
 assert raftcluster.__file__.startswith(installed)
 with raftcluster.Service(path, nameservers="none", ready_seconds=60) as service:
     node = service.node
-    node.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", deadline=60)
     if change == "replaced":
         for file in Path(installed).rglob("*.py"):
             file.write_text("raise SystemExit('the next release')")
@@ -239,13 +236,41 @@ with raftcluster.Service(path, nameservers="none", ready_seconds=60) as service:
     else:
         Path(installed).write_bytes(b"")
     sys.meta_path.remove(PathFinder)
-    libraries = {"sortedcontainers", *(name.partition(".")[0] for name in sys.modules)}  # It is pinned too.
     assert node.status()["name"] == "one"
     assert node.quarantine.search().messages == []
-    import_lazy_modules()
-    assert "raftcluster.mail.desk.desk" in sys.modules
-    print(*{name.partition(".")[0] for name in sys.modules} - libraries)
+    node.greylist.lists.add("allow", "client-name", "/^mail[0-9]+$/")
+    node.greylist.check(client="192.0.2.7", sender="a@shop.example", recipient="b@example.org", deadline=60)
+    node.verify().check()
+    node.backup(f"{path}.backup")
+    with node.lease("job"):
+        list(node.logs())
 """
+PUT_OFF = """
+import ast, sys
+from pathlib import Path
+import raftcluster
+
+with raftcluster.Service(sys.argv[1], nameservers="none", policy=None, ready_seconds=60):
+    loaded = sys.modules.copy()
+for name, module in loaded.items():
+    if name.startswith("raftcluster.") and module.__file__.endswith(".py"):
+        wanted = set(vars(module).get("__lazy_modules__", ()))
+        for function in ast.walk(ast.parse(Path(module.__file__).read_text())):
+            for each in ast.walk(function) if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef) else ():
+                if isinstance(each, ast.Import):
+                    wanted |= {alias.name for alias in each.names}
+                elif isinstance(each, ast.ImportFrom):
+                    present = vars(loaded[each.module]) if each.module in loaded else ()
+                    wanted |= {f"{each.module}.{alias.name}" for alias in each.names if alias.name not in present}
+        print(*wanted - loaded.keys())
+"""
+NOT_FOR_EVERY_NODE = (
+    "msgspec",  # The program that registers such a type has imported it.
+    "raftcluster.mail.quarantine.lmtp",  # It needs an extra, and is imported at the start if the option is given.
+    "raftcluster.server.web",  # The same.
+    "raftcluster.native.extension",  # It is imported at once, if it was built.
+    "raftcluster.mail.report",  # Only the process that writes a report uses these.
+)
 
 
 def run_on_new_node(program: str, folder: Path, *arguments: object, installed: Path | None = None) -> list[str]:
@@ -256,6 +281,11 @@ def run_on_new_node(program: str, folder: Path, *arguments: object, installed: P
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.split()
+
+
+def test_started_node_has_no_import_left_to_do(tmp_path: Path) -> None:
+    """An import inside a function escapes `resolve_own_lazy_imports`, so move it to the top of its module."""
+    assert [name for name in run_on_new_node(PUT_OFF, tmp_path) if not name.startswith(NOT_FOR_EVERY_NODE)] == []
 
 
 def test_mail_imports_nothing_after_the_start(tmp_path: Path) -> None:

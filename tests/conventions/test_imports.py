@@ -54,10 +54,8 @@ HOOKS = {f"raftcluster.internal.pyinstaller_hooks.hook-{package}" for package in
 ADAPTER = "raftcluster.consensus.pysyncobj_adapter"
 BY_NAME = (
     "raftcluster.internal.lazy",
-    "raftcluster.internal.system.pinned_code",
     "raftcluster.native",
     "raftcluster.lifecycle.app_module",
-    "raftcluster.lifecycle.deferred_imports",
     "raftcluster.cli.command_table",
     "raftcluster.hosts.installation.own_wheel",
     "raftcluster.testing.recipes",

@@ -6,6 +6,7 @@ Each mistake has a comment that ignores it, and a comment that ignores nothing i
 from dataclasses import dataclass
 from typing import Any, assert_type
 
+import raftcluster
 from raftcluster import Client, Mail, Node, RaftclusterError, Worker, types
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
@@ -133,3 +134,13 @@ def with_misspelled_words(node: Node, worker: Worker) -> None:
     node.greylist.configure({"replicat": "maybe"})  # type: ignore[dict-item]  # pyright: ignore[reportArgumentType]
     worker.greylist.configure({"replicat": "maybe"})  # type: ignore[dict-item]  # pyright: ignore[reportArgumentType]
     worker.quarantine.configure({"retension": "9d"})  # type: ignore[dict-item]  # pyright: ignore[reportArgumentType]
+
+
+def misspelled_names() -> None:
+    print(raftcluster.Wroker)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    print(raftcluster.objects.Dcit)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    print(raftcluster.testing.Clutser)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    print(raftcluster.types.Mebmer)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    print(raftcluster.backup.svae)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    assert_type(raftcluster.Worker("workers.sock"), Worker)
+    assert_type(raftcluster.testing.Cluster(1), Cluster)

@@ -13,7 +13,6 @@ import pytest
 
 import raftcluster
 from raftcluster import Incomplete, OutcomeUnknown, Refusal, Rejected
-from raftcluster.lifecycle.deferred_imports import perform_imports
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.testing import Cluster
 
@@ -110,69 +109,50 @@ def test_error_that_may_be_one_hosts_gives_an_unknown_outcome_and_stops_no_node(
         assert rules.decode("ascii") == "text"
 
 
-def application(folder: Path, top: str, body: str) -> Any:
-    """Return the state machine of a module whose command has this `body`."""
-    source = f"""
+SHOP = """
+__lazy_modules__ = ["absent_module", "json"]
 from raftcluster.objects import Replicated, command
-{top}
+{statement}
+
 class Shop(Replicated, name="shop"):
     @command
-    def charge(self, name: str) -> None:
-        {body}
-
-    def _price(self):
-        import absent_module
+    def charge(self, names: list[str]) -> list[int]:
+        return [{call} for name in names]
 
     def on_the_callers_side(self):
         import another_absent_module
 """
-    names: dict[str, Any] = {"__name__": "shop"}
-    exec(compile(source, folder / "shop.py", "exec"), names)  # noqa: S102
-    return names["Shop"]()
 
 
-NEEDED = [
-    ("", "import absent_module"),
-    ("", "from absent_module import prices"),
-    ("", "self._price()"),
-    ("", "print(name, self._price())"),
-    ("", "(lambda: self._price())()"),
-    ("def price():\n    import absent_module", "[price() for _ in name]"),
-]
-OPTIONAL = [
-    ("", "pass"),
-    ("", "import json"),
-    ("", "__import__(name)"),
-    ("", "name.on_the_callers_side"),
-    ("", "self.orders[name].on_the_callers_side()"),
-    ("", "try:\n            import absent_module\n        except Exception:\n            pass"),
-    ("", "if name:\n            import absent_module"),
-    ("", "try:\n            self._price()\n        except ImportError:\n            pass"),
-]
-if sys.version_info >= (3, 15):
-    NEEDED += [
-        ("lazy import absent_module", "name and absent_module.price()"),
-        ("lazy import json.absent_module", "json.absent_module.price()"),
-        ("lazy from absent_module import price", "(lambda: price())()"),
-    ]
-    OPTIONAL += [("lazy import absent_module", "pass"), ("lazy import json.tool", "json.tool.main(json.dumps(name))")]
-
-
-@pytest.mark.parametrize(("top", "body"), NEEDED)
-def test_module_that_a_command_imports_later_is_needed_at_the_start(top: str, body: str, tmp_path: Path) -> None:
-    with pytest.raises(Refusal, match=r"No module named '.*absent_module'"):
-        perform_imports(application(tmp_path, top, body))
-
-
-@pytest.mark.parametrize(("top", "body"), OPTIONAL)
-def test_optional_module_does_not_prevent_the_start(top: str, body: str, tmp_path: Path) -> None:
-    machine = application(tmp_path, top, body)
-    perform_imports(machine)
-    assert machine.name == "shop"
+def shop(folder: Path, monkeypatch: pytest.MonkeyPatch, statement: str, call: str) -> Any:
+    """Import a module with the lazy import `statement`, and return its class, whose command makes the `call`."""
+    (folder / "lazy_shop.py").write_text(SHOP.format(statement=statement, call=call))
+    monkeypatch.syspath_prepend(folder)
+    module = importlib.import_module("lazy_shop")
+    del sys.modules["lazy_shop"]
+    monkeypatch.setitem(sys.modules, "lazy_shop", module)  # It is removed again after the test.
+    return module.Shop
 
 
 @pytest.mark.slow
 @real_nodes
-def test_node_does_not_open_without_a_module_of_its_commands(tmp_path: Path) -> None:
-    with pytest.raises(Refusal, match="absent_module"):
-        Cluster(1, application(tmp_path, *NEEDED[0]), mail=False, replay=False)
+@pytest.mark.parametrize(
+    ("statement", "call"),
+    [("import absent_module", "absent_module.price(name)"), ("from absent_module import price", "price(name)")],
+)
+def test_node_does_not_open_without_a_module_that_its_class_imports_lazily(
+    statement: str, call: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expected = Refusal if sys.version_info >= (3, 15) else ImportError  # Python 3.14 imports it at once.
+    with pytest.raises(expected, match="No module named 'absent_module'"):
+        Cluster(1, shop(tmp_path, monkeypatch, statement, call)(), mail=False, replay=False)
+
+
+@pytest.mark.slow
+@real_nodes
+def test_module_that_only_a_function_imports_does_not_prevent_the_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kind = shop(tmp_path, monkeypatch, "import json", "json.loads(name)")
+    with Cluster(1, kind(), mail=False, replay=False) as cluster:
+        assert kind(cluster[0]).charge(["7"]) == [7]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.calls.remote_stream"]
+__lazy_modules__ = ["raftcluster.calls.remote_stream", "raftcluster.mail.maillog.remote_reading"]
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, Protocol
@@ -13,6 +13,7 @@ from raftcluster.calls.remote_stream import RemoteIteration
 from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.maillog.interface import MailLogInterface
+from raftcluster.mail.maillog.remote_reading import LogCursor
 from raftcluster.mail.text import cut
 
 if TYPE_CHECKING:
@@ -42,8 +43,6 @@ class RemoteMailLog(ApiPart):
 
     def read(self, since: float = 0.0) -> Iterator[MailLogEntry]:
         """Yield the node's own entries, oldest first, as `MailLog.read` does."""
-        from raftcluster.mail.maillog.remote_reading import LogCursor  # It imports parts of a node.
-
         with RemoteIteration(LogCursor(self._client, since, follow=False, own_only=True)) as batches:
             for batch in batches:
                 yield from (each.entry for each in batch.entries)

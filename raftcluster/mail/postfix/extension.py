@@ -9,8 +9,7 @@ __lazy_modules__ = ["raftcluster.mail.postconf", "raftcluster.mail.postfix.use"]
 
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -24,6 +23,7 @@ from raftcluster.mail.files.extension import FilesExtension
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy.extension import PolicyExtension
 from raftcluster.mail.postconf import Configuration, Finding, change_times, read_configuration
+from raftcluster.mail.postfix import api, unserved
 from raftcluster.mail.postfix.use import PostfixUse
 from raftcluster.mail.quarantine.extension import QuarantineExtension
 
@@ -68,13 +68,7 @@ class PostfixExtension(Extension):
         self._node = context.node
 
     def start(self) -> None:
-        self._import_rules()
         self._watcher.start()
-
-    @contextmanager
-    def serving(self, wait_for_quorum: Callable[[], None]) -> Iterator[None]:
-        self._import_rules()
-        yield
 
     def close(self) -> None:
         self._watcher.close()
@@ -85,11 +79,6 @@ class PostfixExtension(Extension):
             "postfix-unchecked": self._watcher.failure if self._is_used() else "",
         }
         return {code: text for code, text in texts.items() if text}
-
-    def _import_rules(self) -> None:
-        """Import the checks now if Postfix sends mail to this node, so that their first run delays none."""
-        if self._is_used():
-            from raftcluster.mail.postfix import api, unserved  # noqa: F401
 
     def _is_used(self) -> bool:
         """Return True if the node offers Postfix a policy server or a quarantine."""
@@ -117,9 +106,6 @@ class PostfixExtension(Extension):
 
     def _check(self, configuration: Configuration, use: PostfixUse) -> list[Finding]:
         """Return the findings, and pass Postfix's `recipient_delimiter` to the greylist. Called by the watcher."""
-        # Imported lazily: a node on a host without Postfix needs none of the rules.
-        from raftcluster.mail.postfix import api, unserved
-
         if self._is_used():
             signs = configuration.value("recipient_delimiter").replace("+", "")  # A plus always starts an extension.
             self._greylist.backend.indexer.use_delimiters(signs)

@@ -14,7 +14,7 @@ that was down keeps all that it has.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies"]
+__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.held_mail"]
 
 import hashlib
 import time
@@ -31,6 +31,7 @@ from raftcluster.internal.system.file_status import is_file
 from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.mail.quarantine import machine
 from raftcluster.mail.quarantine.copies.copies import STREAM, ask_for_presence, ask_for_states
+from raftcluster.mail.quarantine.held_mail import KEY
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, QuarantineMachine
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
@@ -183,8 +184,6 @@ def _kept_elsewhere(tables: ReadTables, view: ClusterView, node_id: str) -> Call
 
 def _needs_file(message: HeldMessage) -> bool:
     """Return False if an application stores the message. It may use the same references, but has its own key."""
-    from raftcluster.mail.quarantine.held_mail import KEY  # It imports smtplib, which is slow to load.
-
     return is_kept_by_node(message.content) and message.content.is_sealed(message.seal, [KEY])
 
 

@@ -10,14 +10,15 @@ Names are classified on the node, never in `apply`, because nodes may have diffe
 
 from __future__ import annotations
 
+__lazy_modules__ = ["publicsuffixlist"]
+
 import re
 import threading
 from functools import cache, lru_cache
 from ipaddress import IPv6Address, ip_address
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from publicsuffixlist import PublicSuffixList
+from publicsuffixlist import PublicSuffixList
 
 _NAMES_KEPT: Final = 16_384
 _RECENT_NAMES: Final = 1_024
@@ -158,6 +159,4 @@ def _suffixes(*, only_icann: bool = False) -> PublicSuffixList:
 
 @cache
 def _read_suffixes(only_icann: bool) -> PublicSuffixList:
-    from publicsuffixlist import PublicSuffixList
-
     return PublicSuffixList(only_icann=only_icann)

@@ -1,16 +1,19 @@
 """Regular expressions in list entries, written `/.../`. They ignore case, and match anywhere unless anchored.
 
 Senders control the names and addresses that are matched, so the engine is RE2, which runs in linear time for any
-expression and tries many expressions in one pass. RE2 is imported on first use. This module may be called from any
-thread.
+expression and tries many expressions in one pass. This module may be called from any thread.
 """
 
 from __future__ import annotations
+
+__lazy_modules__ = ["re2"]
 
 import re
 from collections.abc import Callable, Collection, Iterator
 from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
+
+import re2
 
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists.literals import Filed, LiteralFilter, file_by_gram, required_literals
@@ -50,8 +53,6 @@ def find_problem(pattern: str) -> str:
 @lru_cache(maxsize=limits.LIST_EXPRESSIONS)
 def _examine(pattern: str) -> tuple[int, str]:
     """Return an expression's size in steps, and the reason why it cannot be used, if any."""
-    import re2
-
     try:
         steps = re2.compile(pattern[1:-1], _options()).programsize
     except re2.error as error:
@@ -62,8 +63,6 @@ def _examine(pattern: str) -> tuple[int, str]:
 
 def is_match(pattern: str, text: str) -> bool:
     """Return True if a single expression is usable and matches. Slow, because each call compiles the expression."""
-    import re2
-
     return not find_problem(pattern) and re2.search(pattern[1:-1], text, _options()) is not None
 
 
@@ -206,8 +205,6 @@ class ExpressionSet:
 
 def _compile(group: _Group) -> list[_Automaton]:
     """Compile usable expressions into one automaton, or several if they exceed RE2's memory budget."""
-    import re2
-
     patterns = list(group)
     compiled = re2.Set.SearchSet(_options())
     for pattern in patterns:
@@ -227,15 +224,8 @@ def _compile(group: _Group) -> list[_Automaton]:
     return [_Automaton(dict(zip(patterns, steps, strict=True)), patterns, compiled.Match, has_ending, by_literals)]
 
 
-def load_re2() -> None:
-    """Import RE2 now instead of on first use."""
-    _options()
-
-
 @cache
 def _options() -> Any:
-    import re2
-
     options = re2.Options()
     options.case_sensitive = False
     options.log_errors = False

@@ -5,7 +5,11 @@ Any member can run it, even one without a quarantine. It works page by page to k
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.store"]
+__lazy_modules__ = [
+    "raftcluster.mail.quarantine.copies.copies",
+    "raftcluster.mail.quarantine.held_mail",
+    "raftcluster.mail.quarantine.store",
+]
 
 import time
 from collections import Counter
@@ -23,6 +27,7 @@ from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
+from raftcluster.mail.quarantine.held_mail import KEY
 from raftcluster.mail.quarantine.lookup import query_message
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
@@ -187,8 +192,6 @@ class Census:
             return False
         if self._copies is not None:
             return True
-        from raftcluster.mail.quarantine.held_mail import KEY  # It imports smtplib, which is slow to load.
-
         return message.content.is_sealed(message.seal, [KEY])
 
     def _ask_all(self, contents: Sequence[Content]) -> _States:
