@@ -147,6 +147,7 @@ def test_host_with_the_only_copy_of_held_mail_leaves_only_with_a_confirmation(mo
         assert len(cluster.client(0).members.list()) == 2
         host(cluster, 1).leave("test")
         assert (host(cluster, 1).state(), held(cluster, 1)) == ("standalone", {message})
+        cluster.client(0).quarantine.discard(message)  # The cluster's final check would report the lost file.
 
 
 @pytest.mark.nightly
