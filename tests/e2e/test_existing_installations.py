@@ -50,6 +50,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         by_pip.output_of("sh", "-ec", BY_PIP, str(artefact), sys.executable, timeout=600)
         by_pip.write(UNIT, unit_file.text())
         by_pip.write(OPTIONS, "RAFTCLUSTER_NAMESERVERS=none\n")
+        packaged.output_of("chmod", "600", OPTIONS)
         setup = ["setup", *options(artefact), "--name", "mail", "--policy", "inet:0.0.0.0:10023", *site.names]
 
         # One host's service is for another data directory, so no host is changed.
@@ -67,6 +68,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         assert told["hosts"][2]["artefact"] is None
         assert "mx3.test  warning: it keeps the settings" in said
         assert "--policy inet:0.0.0.0:10023" in packaged.output_of("cat", OPTIONS)
+        assert packaged.output_of("stat", "-c", "%a", OPTIONS) == "600\n"
         assert [is_deferred(each) for each in site.machines] == [True] * 3
 
         # Neither a repetition nor an upgrade touches the nodes.

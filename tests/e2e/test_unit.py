@@ -200,10 +200,12 @@ def test_socket_folder_survives_upgrades_and_restarts_but_not_uninstalling(tmp_p
         (host,) = site.machines
         remove_runtime_directory_setting(host, UNIT)
         host.write(f"{PREFIX}/arranged", "the digest of an earlier release's files\n")
+        host.output_of("chmod", "640", UNIT)
 
         with mounted_runtime_directory(host):
             code, _, errors = site.command("push", *login, "--artefact", str(newer), "--upgrade", "mx1.test")
             assert code == 0, errors
+        assert host.output_of("stat", "-c", "%a", UNIT) == "640\n"
         with mounted_runtime_directory(host):
             host.output_of("sh", "-ec", "systemctl stop raftcluster; systemctl start raftcluster")
 

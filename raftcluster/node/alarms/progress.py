@@ -177,7 +177,7 @@ class CheckHistory:
         return degraded / (decided + degraded)
 
     def discount_latest(self) -> None:
-        """Leave the failed checks of the latest sample out of `late_share`, because another alarm covers them.
+        """Leave the failed checks of the latest sample out of `late_share`, because `degraded` covers them.
 
         Those from before that alarm still count. They are too brief to matter after one outage, but reveal outages
         that keep returning.
@@ -185,6 +185,6 @@ class CheckHistory:
         self._steps[-1] = self._steps[-1]._replace(degraded=0)
 
     def clear(self) -> None:
-        """End the current series, and discount the latest sample. Called when another alarm explains the failures."""
+        """Forget the failed checks so far. Called when another alarm already explains them."""
         self._series = None
-        self.discount_latest()
+        self._steps = deque([self._steps[-1]])
