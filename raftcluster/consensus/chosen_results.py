@@ -14,7 +14,8 @@ logs must still give that row.
 
 A result that means "try again later" is provisional. It answers only the operations that were sent before its entry was
 applied, such as a duplicate of the refused one, so that no command is applied after its caller was told otherwise. A
-later retry of the call is executed, and its result replaces the provisional one.
+later retry of the call is executed, and its result replaces the provisional one. It becomes final if the block goes on
+without the call (see `handled_errors`).
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ class ChosenResult(NamedTuple):
     """What is stored under a chosen id."""
 
     machine: str
+    """Empty if the result answers any call with this id, because no command was executed."""
     method: str
     """The text that the command starts with, or an empty string."""
     schema: int

@@ -11,12 +11,11 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.consensus.chosen_results import ChosenResult
 from raftcluster.errors import Rejected
+from raftcluster.internal.error_classes import ID_REUSED
 from raftcluster.internal.host import fingerprint_of
 from raftcluster.internal.machines.machine_parts import rejected
 from raftcluster.internal.retries.fingerprints import are_different
 
-ID_REUSED: Final = "id-reused"
-"""Error code for a command whose request id belongs to another call."""
 NAME_CHARACTERS: Final = 80
 """Length to which names are truncated, because a malformed command may contain a name of any size."""
 
@@ -26,6 +25,8 @@ def refuse_reuse(first: ChosenResult, request_id: bytes, machine: str, method: s
 
     `method` is empty if the machine has no methods. Its commands may then start with an argument.
     """
+    if not first.machine:
+        return None
     machine = machine[:NAME_CHARACTERS]
     if machine != first.machine or (method and first.method and method != first.method):
         other = _name(first.machine, first.method if method else "")

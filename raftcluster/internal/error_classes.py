@@ -18,6 +18,8 @@ Old logs are replayed, so this list must not change.
 OTHER_CASES: Final = "for other cases, see `raftcluster status`"
 """The end of a remedy that gives only the likeliest step. The status has all of them, also for a stopped node."""
 MACHINE_FAILED: Final = "machine-failed"
+ID_REUSED: Final = "id-reused"
+"""The code for a command whose request id belongs to another call."""
 NOT_ENABLED: Final = "not-enabled"
 """The code for a call of an object that some members do not support, or that is meant for another version of it."""
 NO_MACHINE: Final = "no-machine"
@@ -93,8 +95,7 @@ def is_passing(error: RaftclusterError, machine: str) -> bool:
 def may_succeed_later(error: RaftclusterError, machine: str) -> bool:
     """Return whether `error` means "try again later". Since 3.0, this takes the place of `is_passing`.
 
-    Any other refusal is an answer on which the program may have acted, so a retry has to get it again. A block that
-    deletes a key if it exists, and then sets it, would otherwise delete the new value in its retry.
+    A retry then runs the command again, unless its block has gone on without it (see `handled_errors`).
     """
     is_limit = getattr(error, "_is_limit", False)
     return is_limit or is_passing(error, machine) or isinstance(error, Refusal) or error.code == NO_MACHINE

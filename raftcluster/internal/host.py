@@ -234,10 +234,17 @@ class ChosenId(bytes):
 
     fingerprint: bytes
     """The fingerprint of the call that has this id. The joined ids of an operation have the joined fingerprints."""
+    handled: bytes
+    """The joined ids of the earlier calls of its `once` block whose errors the program has caught."""
+    on_outcome: Callable[..., None] | None = None
+    """Tells that block how the call has ended. See `handled_errors`."""
 
-    def __new__(cls, request_id: bytes | bytearray | memoryview, fingerprint: bytes = NO_FINGERPRINT) -> Self:
+    def __new__(
+        cls, request_id: bytes | bytearray | memoryview, fingerprint: bytes = NO_FINGERPRINT, handled: bytes = b""
+    ) -> Self:
         self = super().__new__(cls, request_id)
         self.fingerprint = fingerprint
+        self.handled = handled
         return self
 
 
@@ -246,9 +253,14 @@ def fingerprint_of(request_id: bytes) -> bytes:
     return request_id.fingerprint if type(request_id) is ChosenId else NO_FINGERPRINT
 
 
+def handled_by(request_id: bytes | None) -> bytes:
+    """Return the joined ids that a request id carries as `ChosenId.handled`, if any."""
+    return request_id.handled if type(request_id) is ChosenId else b""
+
+
 def derived_id(source: bytes, digest: bytes) -> bytes:
     """Return `digest` as a request id for the same call as `source`. It counts as chosen if `source` does."""
-    return ChosenId(digest, source.fingerprint) if type(source) is ChosenId else digest
+    return ChosenId(digest, source.fingerprint, source.handled) if type(source) is ChosenId else digest
 
 
 def check_ids(ids: Sequence[bytes | None] | None, count: int) -> None:

@@ -227,7 +227,7 @@ def test_marked_operation_unpacks_like_any_other() -> None:
 
 @pytest.mark.parametrize("first_index", [None, 0, ord("c")])
 def test_fingerprint_reaches_the_node(first_index) -> None:
-    sent = protocol.extended_id(ChosenId(b"c" * 16, b"c" * 9), first_index)
+    sent = protocol.extended_id(ChosenId(b"c" * 16, b"c" * 9), first_index, protocol.MINOR)
     request_id, index = protocol.split_id(sent)
     assert (request_id, index) == (b"c" * 16, first_index)
     assert request_id.fingerprint == b"c" * 9
@@ -236,7 +236,7 @@ def test_fingerprint_reaches_the_node(first_index) -> None:
 @pytest.mark.parametrize("first_index", [None, 0, ord("c")])
 @pytest.mark.parametrize("kind", [bytes, ChosenId])
 def test_chosen_id_reaches_the_node_as_such(kind, first_index) -> None:
-    request_id, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index))
+    request_id, index = protocol.split_id(protocol.extended_id(kind(b"c" * 16), first_index, protocol.MINOR))
     assert (request_id, index) == (b"c" * 16, first_index)
     assert type(request_id) is kind
 
@@ -248,3 +248,12 @@ def test_chosen_id_reaches_the_node_as_such(kind, first_index) -> None:
 def test_malformed_row_is_refused(key: bytes, row: bytes) -> None:
     with pytest.raises(FrameError):
         inspect_row(Ring.TABLE, key, row)
+
+
+@pytest.mark.parametrize("first_index", [None, 0, ord("c")])
+@pytest.mark.parametrize("minor", [protocol.OLDEST_MINOR, protocol.MINOR])
+def test_handled_errors_are_sent_only_to_a_node_that_knows_them(minor: int, first_index: int | None) -> None:
+    sent = protocol.extended_id(ChosenId(b"a" * 16, b"b" * 9, b"c" * 32), first_index, minor)
+    request_id, index = protocol.split_id(sent)
+    assert (request_id, request_id.fingerprint, index) == (b"a" * 16, b"b" * 9, first_index)
+    assert request_id.handled == (b"c" * 32 if minor == protocol.MINOR else b"")

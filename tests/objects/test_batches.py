@@ -374,8 +374,10 @@ def test_batched_calls_return_the_same_errors_as_individual_calls():
             bank = Bank(host, deadline=PATIENT)
             before = bank.total()
             request = os.urandom(16)
-            with once(os.urandom(16)):
-                expected = one_by_one(bank.echo, calls)
+            expected = []
+            for call in calls:
+                with once(os.urandom(16)):  # A request id counts toward the size that an error reports.
+                    expected += one_by_one(bank.echo, [call])
             failed = {
                 call[0]: type(each) for call, each in zip(calls, expected, strict=True) if type(each) is not bytes
             }

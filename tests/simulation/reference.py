@@ -27,6 +27,20 @@ MASK: Final = (1 << 64) - 1
 RING: Final = "engine.ring"
 DAY_MS: Final = 86_400_000
 DONE, REJECTED, FAILED, UNKNOWN = 0, 1, 2, 3
+OVERTAKEN: Final = [
+    REJECTED,
+    "try-again",
+    "the block went on without a call that another attempt has applied",
+    "request id",
+    "run the block again",
+]
+PASSED_OVER: Final = [
+    REJECTED,
+    "try-again",
+    "this call failed in an earlier attempt, and the block went on without it",
+    "request id",
+    "go on in the same way, or make the call under a new id",
+]
 
 CommandCallback = Callable[[int, str, bytes, Value, list[Any], int], None]
 """(index, machine, id, command, result, stamp) of every command that was carried out."""
@@ -153,10 +167,18 @@ class Reference:
 
     def _apply_operations(self, index: int, operations: list[bytes], stamp: int) -> int:
         change, new = 0, []
-        for machine, request_id, submit_index, commands, fingerprint in self._with_one_id(operations):
+        for machine, request_id, submit_index, commands, fingerprint, caught in self._with_one_id(operations):
             is_answered = fingerprint is not None and self._recall(request_id, fingerprint, submit_index, index, stamp)
             if is_answered or request_id in self._recent:
                 continue
+            # A call that follows caught errors is carried out only if those calls have not succeeded, and never will.
+            if any(map(self._has_succeeded, caught)):
+                refused = [OVERTAKEN] * len(commands)
+                self._keep_chosen(request_id, ["", "", 0, pack(refused), [index, stamp], bytes(9)], stamp)
+                continue
+            for failed in caught:
+                self._close(failed, stamp)
+            change += self._views["engine"].commit()
             results: list[list[Any]] = []
             self._refusals.clear()
             for command in commands:
@@ -204,6 +226,21 @@ class Reference:
             self._keep_chosen(request_id, [*first_use, [index, stamp], first_fingerprint], stamp)
         return is_in_flight
 
+    def _has_succeeded(self, request_id: bytes) -> bool:
+        kept = self._chosen.get(request_id)
+        results = unpack(kept[3]) if kept and not kept[4] else self._recent.get(request_id, [])
+        return any(kind == DONE for kind, *_ in results)
+
+    def _close(self, request_id: bytes, stamp: int) -> None:
+        """Give a call that could still be carried out a final refusal: its latest one, if it has any."""
+        kept = self._chosen.get(request_id)
+        if request_id in self._recent or (kept and not kept[4]):
+            return
+        if kept:
+            self._forget_chosen(request_id)
+        *first_use, _, fingerprint = kept or ["", "", 0, pack([PASSED_OVER]), [], bytes(9)]
+        self._keep_chosen(request_id, [*first_use, [], fingerprint], stamp)
+
     def _means_later(self, error: RaftclusterError) -> bool:
         if isinstance(error, Unavailable) or error.code in ("try-again", "not-enabled"):
             return True
@@ -239,19 +276,25 @@ class Reference:
     def _with_one_id(self, operations: list[bytes]) -> list[Any]:
         """Decode the operations, and split those with an id per command if an earlier entry has enabled that.
 
-        The last item of each is its fingerprint: None unless its id is chosen, and zeros if it came without one.
+        Each ends with its fingerprint, and the ids of the calls whose errors its caller has caught. The fingerprint is
+        None unless the id is chosen, and zeros if it came without one.
         """
         found = []
         for packed in operations:
             machine, ids, submit_index, commands, *fingerprints = unpack(packed)
             if fingerprints and not self._confinement.has_consistent_results:
                 continue
+            handled = fingerprints[1] if len(fingerprints) == 2 else b""
+            if len(fingerprints) == 2 and not self._confinement.has_strict_guarantees:
+                continue
+            caught = [handled[at : at + 16] for at in range(0, len(handled), 16)]
             if len(ids) > 16 and not self._is_enabled("raftcluster.id-per-command"):
                 continue
             is_chosen = packed[0] == 0xDC and self.has_safe_defaults
             for n, part in enumerate([commands] if len(ids) == 16 else [[each] for each in commands]):
                 fingerprint = fingerprints[0][9 * n :][:9] if fingerprints else bytes(9)
-                found.append((machine, ids[16 * n :][:16], submit_index, part, fingerprint if is_chosen else None))
+                request_id = ids[16 * n :][:16]
+                found.append((machine, request_id, submit_index, part, fingerprint if is_chosen else None, caught))
         return found
 
     def _operation(self, name: str, command: Value, stamp: int) -> tuple[list[Any], int]:

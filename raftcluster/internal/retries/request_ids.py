@@ -25,7 +25,8 @@ from uuid import UUID
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import ID_BYTES as ID_BYTES
 from raftcluster.internal.host import ChosenId, derived_id
-from raftcluster.internal.retries.fingerprints import API_FORM, describe_call, fingerprint
+from raftcluster.internal.retries.fingerprints import API_FORM, NO_FINGERPRINT, describe_call, fingerprint
+from raftcluster.internal.retries.handled_errors import HandledErrors, reporting_outcome
 
 
 class _Ids:
@@ -34,13 +35,14 @@ class _Ids:
     A task inherits this object, but gets no ids from it after the block has ended. A forked process gets none at all.
     """
 
-    def __init__(self, id_at: Callable[[int], bytes], *, is_user_block: bool = False) -> None:
+    def __init__(self, id_at: Callable[[int], bytes], errors: HandledErrors | None = None) -> None:
         self.is_open = True
         self._id_at = id_at
         self._numbers = count(1)
         self._drawn = 0
         self._process = os.getpid()
-        self.is_user_block = is_user_block
+        self._errors = errors
+        self.is_user_block = errors is not None
 
     def draw(self, call: object = None, form: int = API_FORM) -> bytes | None:
         if not self._is_usable():
@@ -48,7 +50,13 @@ class _Ids:
         number = next(self._numbers)
         self._drawn = number
         drawn_id = self._id_at(number)
-        return ChosenId(drawn_id, fingerprint(call, form)) if self.is_user_block and call is not None else drawn_id
+        if self._errors is None:
+            return drawn_id
+        return self._errors.id_for_call(drawn_id, NO_FINGERPRINT if call is None else fingerprint(call, form))
+
+    @property
+    def errors(self) -> HandledErrors | None:
+        return self._errors if self._is_usable() else None
 
     def upcoming(self) -> bytes | None:
         return self._id_at(self._drawn + 1) if self._is_usable() else None
@@ -73,19 +81,14 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
         with once(request):                            # After `OutcomeUnknown`, run this again with the same id.
             node.config.set("antispam/threshold", 5)
 
-    Each call in the block that can change the cluster gets a request id, which is derived from `ident` and the order of
-    these calls. For a day, a retry on any node or worker gets the outcome of the same change. If it asks for another
-    change than the first attempt, it is not applied, and raises `Rejected` with the code `id-reused`. The author, the
-    reason, conditions and timeouts may differ, but no argument of an object's command. A retry may read what it likes.
+    For a day, a retry on any node or worker gets the same results and errors. It must make the same changes in the same
+    order, so they must not depend on a read, the time or chance. Another change raises `Rejected` (`id-reused`).
 
-    An error that means "try again later" is no outcome, so the retry runs again. That applies to `Unavailable`,
-    `Refusal`, `RateExceeded`, `QueueFull` and their subclasses, but not to a bug in a command (`machine-failed`).
+    Only a call that was told to try again later runs again, unless the block has caught that error and gone on to
+    another change.
 
-    The block covers the tasks and threads that inherit its context, as those of `asyncio.gather` and
-    `asyncio.to_thread` do, until it ends. A thread pool inherits none, so submit `contextvars.copy_context().run` to
-    it. Work whose order may vary needs a block for each part.
-
-    The manual's page on errors lists the calls that the block does not cover.
+    The block covers the tasks and threads that inherit its context, until it ends. The manual's page on errors lists
+    the calls that it does not cover.
 
     Args:
         ident: A string, a UUID or 16 bytes that identify this piece of work forever. Never reuse it for other work.
@@ -100,8 +103,14 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
         ident = sha256(ident.encode("utf-8", "surrogatepass")).digest()[:ID_BYTES]
     first = ident.bytes if isinstance(ident, UUID) else ident
     check_request_id(first)
-    with _drawing_from(_Ids(partial(_derive, ChosenId(first), ""), is_user_block=True)):
+    errors = HandledErrors(bytes(first), _errors_of_block())
+    with _drawing_from(_Ids(partial(_derive, ChosenId(first), ""), errors)):
         yield
+
+
+def _errors_of_block() -> HandledErrors | None:
+    ids = _ids.get()
+    return None if ids is None else ids.errors
 
 
 def ids_within(call_id: bytes | None, name: str) -> AbstractContextManager[None]:
@@ -131,7 +140,7 @@ def _derive(first: bytes, name: str, number: int) -> bytes:
     `name` keeps the ids within a call distinct from those of the enclosing block.
     """
     if number == 1:
-        return first
+        return derived_id(first, first)  # A copy, because only the call as a whole reports its outcome.
     salt = number.to_bytes(ID_BYTES, "big")
     return derived_id(first, blake2b(first + name.encode(), digest_size=ID_BYTES, salt=salt).digest())
 
@@ -157,7 +166,7 @@ def draws_one_id[F: Callable[..., Any]](method: F, api: Callable[..., Any] | Non
     name = method.__name__
 
     def with_ids(call_id: bytes | None, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        with ids_within(call_id, name):
+        with reporting_outcome(call_id), ids_within(call_id, name):
             return method(*arguments, **named)
 
     @wraps(method)
@@ -169,7 +178,8 @@ def draws_one_id[F: Callable[..., Any]](method: F, api: Callable[..., Any] | Non
 
     @wraps(method)
     async def awaited(*arguments: Any, **named: Any) -> Any:
-        with ids_within(method_id(api or method, arguments[1:], named), name.removeprefix("a")):
+        call_id = method_id(api or method, arguments[1:], named)
+        with reporting_outcome(call_id), ids_within(call_id, name.removeprefix("a")):
             return await method(*arguments, **named)
 
     marked: Any = awaited if inspect.iscoroutinefunction(method) else blocking
@@ -241,12 +251,13 @@ def chosen_id(given: bytes | UUID | None, call: object, form: int = API_FORM) ->
         ids = _ids.get()
         return ids.draw(call, form) if ids is not None and ids.is_user_block else None
     if isinstance(given, UUID):
-        return ChosenId(given.bytes, fingerprint(call, form))
-    if type(given) is ChosenId:
+        given = given.bytes
+    is_valid = isinstance(cast("object", given), bytes | bytearray | memoryview) and len(given) == ID_BYTES
+    if type(given) is ChosenId or not is_valid:
         return given
-    if isinstance(cast("object", given), bytes | bytearray | memoryview) and len(given) == ID_BYTES:
+    if (outer := _errors_of_block()) is None:
         return ChosenId(given, fingerprint(call, form))
-    return given
+    return HandledErrors(bytes(given), outer).id_for_call(given, fingerprint(call, form))  # Like a nested block.
 
 
 def check_request_id(given: object) -> None:

@@ -33,6 +33,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import SupervisedPart
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.reporting.loggers import queue_foreign_loggers
+from raftcluster.internal.retries.handled_errors import reporting_outcome
 from raftcluster.internal.retries.request_ids import ids_within, is_drawing, method_id
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.call_threads import in_thread, in_thread_within
@@ -73,21 +74,22 @@ def to_async[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concat
             deadline = limits.CALL_SECONDS if has_deadline else math.inf
         kind = id(self), call, named.get("consistency", defaults.get("consistency")) == "local"
         left = deadline
-        if steps is not None and are_small((*arguments, *named.values())):
-            slots = _write_slots.of_kind(kind)
-            left = await slots.acquire(deadline)
-            shorten_deadline(named, deadline, left)
-            try:
-                with ids_within(call_id, call.__name__) if call_id else nullcontext():
-                    result: T = await steps(self, *arguments, **named)
-            except BaseException as error:
-                slots.release(error)
-                if not isinstance(error, NeedsThread):
-                    raise
-            else:
-                slots.release(None)
-                return result
-        return await in_thread_within(kind, left, partial(run, (self, *arguments), named, call_id, deadline))
+        with reporting_outcome(call_id):
+            if steps is not None and are_small((*arguments, *named.values())):
+                slots = _write_slots.of_kind(kind)
+                left = await slots.acquire(deadline)
+                shorten_deadline(named, deadline, left)
+                try:
+                    with ids_within(call_id, call.__name__) if call_id else nullcontext():
+                        result: T = await steps(self, *arguments, **named)
+                except BaseException as error:
+                    slots.release(error)
+                    if not isinstance(error, NeedsThread):
+                        raise
+                else:
+                    slots.release(None)
+                    return result
+            return await in_thread_within(kind, left, partial(run, (self, *arguments), named, call_id, deadline))
 
     awaited.__name__ = f"a{call.__name__}"
     awaited.__doc__ = f"The asyncio version of `{call.__name__}`."
