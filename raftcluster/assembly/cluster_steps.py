@@ -33,8 +33,7 @@ from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.destruction import QUORUM_SECONDS, check_confirmed
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.teardown_watch import TEARDOWN_SECONDS, unreached_error
-from raftcluster.membership.api import check_note
-from raftcluster.membership.interface import MEMBER_CHANGE_TIMEOUT
+from raftcluster.membership.api import MEMBER_CHANGE_TIMEOUT, check_note
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.comparison import Comparison
 from raftcluster.membership.joining.node_record import JOINED_WITH, LEFT

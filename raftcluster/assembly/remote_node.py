@@ -28,7 +28,7 @@ from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, to_async
 from raftcluster.internal.waiting.leaders import LeaderCallback, LeaderThread
 from raftcluster.node import node_calls
-from raftcluster.node.interface import NodeInterface
+from raftcluster.node.api import CoreNodeApi
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -194,27 +194,27 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         """Return the schema of each state machine, as `Node.schemas` does."""
         return self.status()["schemas"]
 
-    @declared_by(NodeInterface.propose, as_given=True)
+    @declared_by(CoreNodeApi.propose, as_given=True)
     def propose(self, given: dict[str, Any]) -> Value:
         return self._proposer.propose(**_with_chosen_id(given))
 
-    @declared_by(NodeInterface.apropose, as_given=True)
+    @declared_by(CoreNodeApi.apropose, as_given=True)
     async def apropose(self, given: dict[str, Any]) -> Value:
         return await self._proposer.apropose(**_with_chosen_id(given))
 
-    @declared_by(NodeInterface.submit, as_given=True)
+    @declared_by(CoreNodeApi.submit, as_given=True)
     def submit(self, given: dict[str, Any]) -> None:
         self._proposer.submit(**_with_chosen_id(given))
 
-    @declared_by(NodeInterface.submit_many, as_given=True)
+    @declared_by(CoreNodeApi.submit_many, as_given=True)
     def submit_many(self, given: dict[str, Any]) -> None:
         self._proposer.submit_many(**given)
 
-    @declared_by(NodeInterface.query, as_given=True)
+    @declared_by(CoreNodeApi.query, as_given=True)
     def query(self, given: dict[str, Any]) -> Any:
         return self._queries.query(**given)
 
-    @declared_by(NodeInterface.aquery, as_given=True)
+    @declared_by(CoreNodeApi.aquery, as_given=True)
     async def aquery(self, given: dict[str, Any]) -> Any:
         return await self._queries.aquery(**given)
 

@@ -18,8 +18,8 @@ import os
 from pathlib import Path
 from typing import Final
 
-from raftcluster.calls.call import Right
 from raftcluster.calls.socket_path import CONTROL
+from raftcluster.internal.offers import Right
 
 RIGHTS: Final[tuple[Right, ...]] = ("change", "read")
 """The rights that a group can have, strongest first."""

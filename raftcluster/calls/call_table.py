@@ -1,23 +1,33 @@
 """Call tables, in which each call is declared once for both the node that executes it and the clients that make it.
 
-A method in the feature's `interface` module declares an operation: its parameters, its docstring and the type of its
-result. The class in `api` implements it, with code that a client need not load. One line in `remote` offers it to other
-processes. That line says who may make the call, and generates the methods that `Worker` and `Client` share:
+An operation is one method of the node's API. It has the signature, the docstring and the body, and its mark `offered`
+says who may call it from another process:
+
+    class Config:
+        @offered(right="change", workers=True)
+        def keys(self, prefix: str = "") -> list[str]: ...
+
+        akeys = to_async(keys)
+
+The feature's `remote` has a subclass of that class, which `Worker` and `Client` share. `CallTable.proxy` replaces each
+offered method in it, and its asyncio version, with one that makes the call:
 
     CALLS = CallTable()
 
-    class RemoteConfig(ApiPart):
-        get, aget = CALLS.call("config.get", ConfigInterface.get, right="change")
-        log, alog = CALLS.listed("config.log", ConfigInterface.log, right="change")   # a long result, item by item
-        watch, awatch = CALLS.stream("config.watch", ConfigInterface.watch)           # an iterator
+    @CALLS.proxy("config")
+    class RemoteConfig(ApiPart, Config): ...
 
 A call is executed by its owner: the node for the core's calls, and otherwise the extension that has the table. The
-call's name is the attribute path of the owner's method, unless the line provides a function `run(owner, **arguments)`,
-or the `part` that has the method.
+call's name, here `config.keys`, is the attribute path of the owner's method. A call that is no method of the API is a
+function `run(owner, **arguments)`, and gets its own line in the table.
 
 Arguments and results travel as plain values. The client turns a result back into the node's records, guided by the
 method's return annotation. The names in that annotation must therefore be imported at run time. The import
-may be lazy (`__lazy_modules__`) if no worker may make the call, or if `assembly.worker` imports that module.
+may be lazy (`__lazy_modules__`) if no worker may make the call, or if `assembly.worker` imports that module. A call
+whose values need more than that has an entry in its proxy's `_conversions`.
+
+Clients import the API's module too. So that they start quickly, it lists in `__lazy_modules__` what only the bodies of
+its methods use.
 """
 
 from __future__ import annotations
@@ -28,10 +38,12 @@ import inspect
 import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import cache, update_wrapper, wraps
+from keyword import iskeyword
+from operator import attrgetter
 from types import SimpleNamespace
-from typing import Any, Concatenate, Final, TypedDict, Unpack, cast, get_args, get_type_hints
+from typing import Any, ClassVar, Concatenate, Final, Self, TypedDict, Unpack, cast, get_args, get_type_hints
 
-from raftcluster.calls.call import Resumption, Right, Run, SocketCall
+from raftcluster.calls.call import Resumption, Run, SocketCall
 from raftcluster.calls.remote_stream import (
     AsyncRemoteIteration,
     PageCursor,
@@ -42,6 +54,7 @@ from raftcluster.calls.remote_stream import (
 )
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.offers import Offer, offer_of
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.records import Decoder, decoder
 from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
@@ -57,42 +70,60 @@ _MAX_CACHED_PATTERNS: Final = 64
 """Maximum number of valid argument patterns (positional count and keyword names) that each method caches."""
 
 
-class CallFields(TypedDict, total=False):
-    """The options of a call declaration. All but the last four are fields of `SocketCall`."""
+class Conversion(TypedDict, total=False):
+    """How the arguments and the result of a call cross the socket. Those without a description are of `SocketCall`."""
 
-    right: Right | None
-    workers: bool
-    part: Callable[[Any], Any]
-    waits: str
+    run: Run
+    run_in_loop: Run
     redact: Run
     restrict: Run
-    repeatable: bool
-    is_brief: bool
     resumption: Resumption
-    run_in_loop: Run
     prepare: Callable[[Any, dict[str, Any]], dict[str, Value]]
     """Converts the arguments to plain values in the client, given the `ApiPart` and the arguments by name."""
     decode: Decoder
     """Converts the result in the client, if what the node sends is not the plain form of the annotated type."""
     check: Callable[[Any], None]
     """Raises `Incomplete` in the client for the report of a bulk call. An error from the node could not carry it."""
-    has_default: bool
-    """Whether the call may return its `default` argument. That value stays in the client, so it may be any object."""
+    to_result: Callable[[Sequence[Value]], Value]
+    """Assembles the items of a listing in the client. The default is `list`."""
 
 
-_CLIENT_FIELDS: Final = ("prepare", "decode", "check", "has_default")
+class CallFields(Offer, Conversion, total=False):
+    """All options of a call."""
+
+    part: Callable[[Any], Any]
+
+
+_NOT_OF_SOCKET_CALL: Final = ("prepare", "decode", "check", "to_result", "has_default", "is_awaited")
 _Binder = Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]
 
 
 class ApiPart:
     """Base class for a client-side proxy of one part of the node's API, such as the configuration."""
 
+    _conversions: ClassVar[Mapping[str, Conversion]] = {}  # By the name of the method.
+
     def __init__(self, client: StreamClient) -> None:
         self._client = client
 
-    def _prepares_slowly(self) -> bool:
-        """Return True if a call's `prepare` may block, and so must not run in an event loop."""
+    def _prepares_slowly(self, call: str) -> bool:
+        """Return True if the call's `prepare` may block, and so must not run in an event loop."""
         return True
+
+
+class NodeOnly:
+    """Takes the place of a member that a proxy would inherit, but that works only in the node's process.
+
+    Type checkers object to such an override, and in return they report each use of the member.
+    """
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, part: object, owner: type) -> Self:
+        if part is None:
+            return self
+        raise AttributeError(f"only the node's own process has {self._name!r}, not a Worker or a Client")
 
 
 class CallTable:
@@ -116,18 +147,49 @@ class CallTable:
         self._calls[call.name] = call
         return call
 
-    def call[**P, T](
-        self, name: str, api: Api[P, T], run: Run | None = None, **fields: Unpack[CallFields]
-    ) -> Methods[P, T]:
+    def __getitem__(self, name: str) -> SocketCall:
+        return self._calls[name]
+
+    def proxy[C: type[ApiPart]](self, path: str, **shared: Unpack[CallFields]) -> Callable[[C], C]:
+        """Return a decorator for a subclass of an API, which adds a call for each offered method of that API.
+
+        The subclass gets methods that make these calls, unless it has its own. It inherits the API's other methods,
+        which therefore run in the client.
+
+        Args:
+            path: The prefix of the calls' names.
+            shared: The options that all of these calls have.
+        """
+
+        def decorate(kind: C) -> C:
+            for name, api in vars(kind.__bases__[-1]).items():
+                # An asyncio version has a copy of the mark, and the name of the method that it wraps.
+                if offer_of(api) and inspect.unwrap(api).__name__ == name:
+                    fields: Any = {**shared, **kind._conversions.get(name, {})}  # noqa: SLF001
+                    blocking, awaited = self._methods(f"{path}.{name}", api, fields)
+                    if name not in vars(kind):
+                        setattr(kind, name, blocking)
+                        setattr(kind, _asyncio_name(name), awaited)
+            return kind
+
+        return decorate
+
+    def _methods(self, name: str, api: Run, fields: CallFields) -> tuple[Run, Run]:
+        offer = offer_of(api)
+        if offer.get("is_listing"):
+            return self.listed(name, api, **fields)
+        return self.stream(name, api, **fields) if offer.get("is_stream") else self.call(name, api, **fields)
+
+    def call[**P, T](self, name: str, api: Api[P, T], **fields: Unpack[CallFields]) -> Methods[P, T]:
         """Add a call. Return a client method with the signature and docstring of `api`, and its asyncio version."""
         decode = fields.get("decode")
         prepare = fields.get("prepare")
         check = fields.get("check")
-        has_default = fields.get("has_default")
+        has_default = offer_of(api).get("has_default")
         by_name = _binder(api)
         if default := (inspect.unwrap(api).__kwdefaults__ or {}).get("consistency"):
             by_name = _with_consistency(by_name, default)  # A node of 2.0 has another default for some calls.
-        self._add(name, api, run, fields)
+        self._add(name, api, fields)
 
         def finish(value: Value) -> Any:
             result = (decode or result_decoder(api))(value)
@@ -147,7 +209,7 @@ class CallTable:
         async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
             if prepare is not None:
-                given = await in_thread(prepare, self, given) if self._prepares_slowly() else prepare(self, given)
+                given = await in_thread(prepare, self, given) if self._prepares_slowly(name) else prepare(self, given)
             if has_default and "default" in given:
                 result = await _client(self).acall(name, **{**given, "default": _NOT_SET})
                 return given["default"] if _is_not_set(result) else finish(result)
@@ -155,20 +217,13 @@ class CallTable:
 
         return _like(api, method), _like(api, amethod)
 
-    def listed[**P, T](
-        self,
-        name: str,
-        api: Api[P, T],
-        run: Run | None = None,
-        *,
-        to_result: Callable[[Sequence[Value]], Value] = list,
-        **fields: Unpack[CallFields],
-    ) -> Methods[P, T]:
+    def listed[**P, T](self, name: str, api: Api[P, T], **fields: Unpack[CallFields]) -> Methods[P, T]:
         """Add a call like `call` does, for a result that may be too large for one frame.
 
         The result is sent as a stream of items, which `to_result` assembles in the client.
         """
-        call = self._add(name, api, run, {**fields, "is_stream": True, "is_listing": True})
+        call = self._add(name, api, {**fields, "is_stream": True, "is_listing": True})
+        to_result = fields.get("to_result", list)
         by_name = _binder(api)
 
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
@@ -178,10 +233,10 @@ class CallTable:
         return blocking, to_async(blocking)
 
     def stream[**P, T](
-        self, name: str, api: Api[P, Iterator[T]], run: Run | None = None, **fields: Unpack[CallFields]
+        self, name: str, api: Api[P, Iterator[T]], **fields: Unpack[CallFields]
     ) -> tuple[Api[P, Iteration[T]], Api[P, AsyncIteration[T]]]:
         """Add a streaming call, and return methods that iterate over it. Closing the iterator ends the stream."""
-        call = self._add(name, api, run, {**fields, "is_stream": True})
+        call = self._add(name, api, {**fields, "is_stream": True})
         by_name = _binder(api)
 
         def cursor(owner: Any, given: dict[str, Value]) -> RemoteCursor:
@@ -198,22 +253,31 @@ class CallTable:
 
         return method, amethod
 
-    def pages[**P, T](self, name: str, run: Api[P, Iterator[T]], **fields: Unpack[CallFields]) -> Api[P, Iteration[T]]:
+    def pages[**P, T](self, name: str, api: Api[P, Iterator[T]], **fields: Unpack[CallFields]) -> Api[P, Iteration[T]]:
         """Add a call that streams a long result in pages, and return a method that iterates over them."""
-        call = self._add(name, run, run, {**fields, "is_stream": True, "is_listing": True})
-        by_name = _binder(run)
+        call = self._add(name, api, {**fields, "run": api, "is_stream": True, "is_listing": True})
+        by_name = _binder(api)
 
-        @wraps(run)
+        @wraps(api)
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Iteration[Value]:
-            (page,) = get_args(result_type(run))
+            (page,) = get_args(result_type(api))
             return RemoteIteration(PageCursor(_client(self), call, by_name(arguments, more), decode=decoder(page)))
 
         return method
 
-    def _add(self, name: str, api: Run, run: Run | None, fields: Mapping[str, Any]) -> SocketCall:
-        options = {key: value for key, value in fields.items() if key not in _CLIENT_FIELDS}
-        options.setdefault("workers", self._workers)
-        return self.add(SocketCall(name, api=api, run=run, **options))
+    def _add(self, name: str, api: Run, fields: Mapping[str, Any]) -> SocketCall:
+        options: dict[str, Any] = {"workers": self._workers, **offer_of(api), **fields}
+        if options.get("is_awaited"):
+            path, _, method = name.rpartition(".")
+            awaited = attrgetter(f"{path}.{_asyncio_name(method)}")
+            options["run_in_loop"] = lambda owner, /, **given: awaited(owner)(**given)
+        kept = {key: value for key, value in options.items() if key not in _NOT_OF_SOCKET_CALL}
+        return self.add(SocketCall(name, api=api, **kept))
+
+
+def _asyncio_name(method: str) -> str:
+    name = f"a{method}"
+    return f"{name}_" if iskeyword(name) else name
 
 
 def result_type(api: Run) -> Any:

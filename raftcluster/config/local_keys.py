@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from raftcluster.codec import Value, unpack
-from raftcluster.config.interface import LocalConfigInterface
 from raftcluster.config.rules import check_local_key, pack_value
 from raftcluster.errors import Rejected
+from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
 
 Check = Callable[[Mapping[str, Value]], object]
@@ -88,7 +88,7 @@ class LocalValues:
 
 
 @plain_arguments()
-class LocalConfig(LocalConfigInterface):
+class LocalConfig:
     """A node's own unreplicated values, such as schedules, available as `node.config.local`.
 
     They have no revision and no history. Thread-safe. A change is on this node's disk when the call returns. The
@@ -99,18 +99,26 @@ class LocalConfig(LocalConfigInterface):
     def __init__(self, values: LocalValues) -> None:
         self._backend = values
 
+    @offered(workers=True)
     def set(self, key: str, value: Value) -> None:
+        """Set `key`, which must start with `local/`, on this node."""
         check_local_key(key)
         self._backend.put(key, pack_value(value))
 
+    @offered(workers=True)
     def delete(self, key: str) -> None:
+        """Remove `key` on this node. Raises `Rejected` if it is not set."""
         check_local_key(key)
         self._backend.delete(key)
 
+    @offered(right="change", workers=True, is_brief=True, has_default=True)
     def get(self, key: str, default: Value = None) -> Value:
+        """Return the value of `key`, or `default` when it is not set."""
         check_local_key(key)
         row = self._backend.rows.get(key.encode())
         return default if row is None else unpack(row)
 
+    @offered(right="change", workers=True, is_brief=True)
     def keys(self, prefix: str = "local/") -> list[str]:
+        """Return the keys with `prefix` that are set on this node, in sorted order."""
         return self._backend.keys(prefix)

@@ -11,6 +11,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_argument, plain_arguments, refuse_timedelta
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers, to_async
@@ -117,6 +118,7 @@ class Leases:
             followers=self._backend.followers,
         )
 
+    @offered(right="read", workers=True)  # The groups may list the leases, but not read their table.
     def list(self, *, consistency: Consistency = "linearizable") -> list[Tenure]:
         """Return the leases that are currently held, sorted by name.
 

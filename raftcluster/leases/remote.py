@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn
 
-from raftcluster.calls.call_table import CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_wait_queues import RemoteWaitQueues
 from raftcluster.errors import Forked
@@ -18,17 +18,13 @@ from raftcluster.leases.machine import NAME, LeaseHeld
 CALLS: Final = CallTable({LeaseHeld.code: LeaseHeld})
 
 
-class RemoteLeases(Leases):
+@CALLS.proxy("lease")
+class RemoteLeases(ApiPart, Leases):
     """`Node.lease` in another process."""
 
     def __init__(self, client: StreamClient, backend: WorkerLeases) -> None:
-        super().__init__(backend)
-        self._client = client
-
-    # The groups may list the leases, but not read their table.
-    list, alist = CALLS.call(  # pyright: ignore[reportAssignmentType]
-        "lease.list", Leases.list, right="read"
-    )
+        super().__init__(client)
+        Leases.__init__(self, backend)
 
 
 class WorkerLeases(LeasesBackend):

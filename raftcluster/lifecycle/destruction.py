@@ -48,6 +48,7 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.error_classes import NOT_ENABLED, try_again
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
+from raftcluster.internal.offers import offered
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
@@ -228,6 +229,7 @@ class ClusterDestruction:
                 remedy=UNSIGNED_REMEDY,
             )
 
+    @offered()
     def destroy_this_host(
         self,
         confirm: str,

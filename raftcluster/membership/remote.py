@@ -5,13 +5,14 @@ from __future__ import annotations
 # Only an invitation needs it, and it imports the cryptography.
 __lazy_modules__ = ["raftcluster.transport.certificates"]
 
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from raftcluster.calls.call import SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Conversion
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from raftcluster.membership.interface import DEFAULT_TOKEN_LIFETIME, CertsInterface, MembersInterface, TokensInterface
+from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, Tokens
+from raftcluster.membership.certs import Certs
 from raftcluster.transport.certificates import Token
 
 CALLS: Final = CallTable(workers=False)
@@ -47,45 +48,21 @@ def _to_token(invitation: Value) -> Token:
 CALLS.add(SocketCall("members.is_following", api=_is_following, run=_is_following, workers=False))
 
 
-class RemoteMembers(ApiPart):
+@CALLS.proxy("members")
+class RemoteMembers(ApiPart, Members):
     """`Node.members` in another process."""
 
-    facts, afacts = CALLS.call("members.facts", MembersInterface.facts, right="read")
-    features, afeatures = CALLS.call("members.features", MembersInterface.features, right="read")
-    list, alist = CALLS.call("members.list", MembersInterface.list, right="read")
-    get, aget = CALLS.call("members.get", MembersInterface.get, right="read")
-    preferred, apreferred = CALLS.call("members.preferred", MembersInterface.preferred, right="read")
-    prefer, aprefer = CALLS.call("members.prefer", MembersInterface.prefer, right="change")
-    log, alog = CALLS.call("members.log", MembersInterface.log)
-    invite, ainvite = CALLS.call("members.invite", MembersInterface.invite, _invite, decode=_to_token)
-    replace, areplace = CALLS.call(
-        "members.replace", MembersInterface.replace, _replace, decode=_to_token, waits="wait_s"
-    )
-    remove, aremove = CALLS.call("members.remove", MembersInterface.remove, waits="wait_s")
-    move, amove = CALLS.call("members.move", MembersInterface.move, waits="wait_s")
-    set_role, aset_role = CALLS.call("members.set_role", MembersInterface.set_role, waits="deadline")
-    enable_feature, aenable_feature = CALLS.call(
-        "members.enable_feature", MembersInterface.enable_feature, waits="deadline"
-    )
-    rename, arename = CALLS.call("members.rename", MembersInterface.rename)
-    confirm_clock, aconfirm_clock = CALLS.call("members.confirm_clock", MembersInterface.confirm_clock)
-    rename_product, arename_product = CALLS.call("members.rename_product", MembersInterface.rename_product)
+    _conversions: ClassVar = {
+        "invite": Conversion(run=_invite, decode=_to_token),
+        "replace": Conversion(run=_replace, decode=_to_token),
+    }
 
 
-class RemoteTokens(ApiPart):
+@CALLS.proxy("tokens")
+class RemoteTokens(ApiPart, Tokens):
     """`Node.tokens` in another process."""
 
-    list, alist = CALLS.call("tokens.list", TokensInterface.list)
-    revoke, arevoke = CALLS.call("tokens.revoke", TokensInterface.revoke)
 
-
-class RemoteCerts(ApiPart):
+@CALLS.proxy("certs")
+class RemoteCerts(ApiPart, Certs):
     """`Node.certs` in another process."""
-
-    show, ashow = CALLS.call("certs.show", CertsInterface.show, right="read")
-    progress, aprogress = CALLS.call("certs.progress", CertsInterface.progress, right="read")
-    rotate, arotate = CALLS.call("certs.rotate", CertsInterface.rotate)
-    abort, aabort = CALLS.call("certs.abort", CertsInterface.abort)
-    wait, await_ = CALLS.call("certs.wait", CertsInterface.wait, waits="seconds")
-    verify, averify = CALLS.call("certs.verify", CertsInterface.verify)
-    export, aexport = CALLS.call("certs.export", CertsInterface.export)

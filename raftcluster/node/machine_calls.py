@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 from uuid import UUID
 
 from raftcluster.calls.call import Resumption, SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Conversion, NodeOnly
 from raftcluster.calls.protocol import CHANGES, VALUE
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_tables import Read, run_query
@@ -269,22 +269,25 @@ def _watch_object(node: NodeBackend, machine: str, table: str, since: int) -> It
     return node.objects.watch(machine, table, since)
 
 
-class RemoteLeaders(ApiPart):
+@CALLS.proxy("leaders")
+class RemoteLeaders(ApiPart, Leaders):
     """`Node.leaders` in another process."""
 
-    watch, awatch = CALLS.stream("leaders.watch", Leaders.watch, run_in_loop=lambda node: node.api.leaders.awatch())
+    _conversions: ClassVar = {"watch": Conversion(run_in_loop=lambda node: node.api.leaders.awatch())}
+
+    close = NodeOnly()  # type: ignore[assignment]
 
 
 class RemoteObjects(ApiPart):
     """The node's `Objects`, in another process."""
 
     read, aread = CALLS.call(
-        "objects.read", _read_object, _read_object, run_in_loop=lambda node, **given: node.objects.aread(**given)
+        "objects.read", _read_object, run=_read_object, run_in_loop=lambda node, **given: node.objects.aread(**given)
     )
     watch, awatch = CALLS.stream(
         "objects.watch",
         _watch_object,
-        _watch_object,
+        run=_watch_object,
         resumption=Resumption("number"),
         run_in_loop=lambda node, **given: node.objects.awatch(**given),
     )

@@ -19,7 +19,7 @@ from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.records import unchanged
-from raftcluster.node.interface import NodeInterface
+from raftcluster.node.api import CoreNodeApi
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -95,12 +95,15 @@ CALLS.add(SocketCall("bury", api=_bury, run=_bury, workers=False))
 
 
 class NodeCalls(ApiPart):
-    """The methods of `Node` that take one call each."""
+    """The methods of `Node` that take one call each.
 
-    status, astatus = CALLS.call("status", NodeInterface.status, workers=True, right="read", decode=unchanged)
-    overview, aoverview = CALLS.call("overview", NodeInterface.overview)
-    wait_ready, await_ready = CALLS.call("wait_ready", NodeInterface.wait_ready, waits="seconds")
-    audit, aaudit = CALLS.call("audit", NodeInterface.audit, right="change")
-    events, aevents = CALLS.listed("events", NodeInterface.events)
-    transfer, atransfer = CALLS.call("transfer", NodeInterface.transfer, waits="deadline", right="change")
-    destroy, adestroy = CALLS.call("destroy", NodeInterface.destroy)
+    A `Worker` is no `Node`, so this is no subclass of the API, and each method needs its line for type checkers.
+    """
+
+    status, astatus = CALLS.call("status", CoreNodeApi.status, decode=unchanged)
+    overview, aoverview = CALLS.call("overview", CoreNodeApi.overview)
+    wait_ready, await_ready = CALLS.call("wait_ready", CoreNodeApi.wait_ready)
+    audit, aaudit = CALLS.call("audit", CoreNodeApi.audit)
+    events, aevents = CALLS.listed("events", CoreNodeApi.events)
+    transfer, atransfer = CALLS.call("transfer", CoreNodeApi.transfer)
+    destroy, adestroy = CALLS.call("destroy", CoreNodeApi.destroy)

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from operator import attrgetter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.internal.waiting.aio import to_async
 from raftcluster.lifecycle.destruction import ClusterDestruction
-from raftcluster.node.interface import TeardownInterface
+from raftcluster.node.teardown import Teardown
 
 CALLS: Final = CallTable(workers=False)
 
 
-class RemoteTeardown(ApiPart):
+@CALLS.proxy("teardown")
+class RemoteTeardown(ApiPart, Teardown):
     """`Node.teardown` in another process."""
 
-    plan, aplan = CALLS.call("teardown.plan", TeardownInterface.plan)
-    progress, aprogress = CALLS.call("teardown.progress", TeardownInterface.progress)
+    if TYPE_CHECKING:  # Only the proxy has these asyncio versions.
+        aplan = to_async(Teardown.plan)
+        aprogress = to_async(Teardown.progress)
 
 
 class HostDestruction(ApiPart):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["raftcluster.notifications.machine"]
+
 from functools import partial
 from operator import attrgetter
 from typing import Final
@@ -12,6 +14,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_utf8, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting import steps
@@ -19,7 +22,6 @@ from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, 
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.waiting.late_start import LateStartCursor
 from raftcluster.machine import ReadTables
-from raftcluster.notifications.interface import NOTIFICATION_SECONDS, NotificationsInterface
 from raftcluster.notifications.machine import (
     NAME,
     NotificationPage,
@@ -33,6 +35,8 @@ from raftcluster.notifications.machine import (
 )
 from raftcluster.notifications.results import Notification, Severity
 
+NOTIFICATION_SECONDS: Final = 7 * 86_400.0
+"""Default lifetime of a notification: one week."""
 _LIST_PAGE: Final = 100
 """Number of notifications that `list` decodes in one turn on the tick thread."""
 
@@ -49,7 +53,7 @@ class Subscriptions(Followers):
 
 
 @plain_arguments()
-class Notifications(NotificationsInterface):
+class Notifications:
     """The cluster's stream of notifications, available as `node.notifications`.
 
     Any node can publish to the stream, and any node can read it:
@@ -72,6 +76,7 @@ class Notifications(NotificationsInterface):
         self._backend = subscriptions
         host.on_apply(NAME, self._backend.signal)
 
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def publish(
@@ -84,6 +89,22 @@ class Notifications(NotificationsInterface):
         ttl: float = NOTIFICATION_SECONDS,
         deadline: float = limits.CALL_SECONDS,
     ) -> int:
+        """Publish a notification. When the call returns, a majority of the voters has it on disk.
+
+        Args:
+            severity: One of `info`, `warning`, `error` and `critical`.
+            text: The human-readable message.
+            key: Deduplication key. While a notification with the same key is neither acknowledged nor expired, no new
+                one is created, and the position of the existing one is returned. With a key, it is therefore safe to
+                publish again after `OutcomeUnknown`. The existing notification keeps its text and payload. A higher
+                severity makes a new notification, which takes over the key.
+            payload: Plain values for programs that read the notification.
+            ttl: Seconds until the notification expires. The default is a week.
+            deadline: Timeout in seconds.
+
+        Returns:
+            The notification's position in the stream.
+        """
         fields = (severity, text, key, payload, milliseconds(ttl), self._host.name)
         check_utf8(text=text, key=key, payload=payload)
         check_publication(*fields)
@@ -92,9 +113,23 @@ class Notifications(NotificationsInterface):
 
     apublish = to_async(publish)
 
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def acknowledge(self, position: int, *, author: str = "", deadline: float = limits.CALL_SECONDS) -> bool:
+        """Mark a notification as handled, for the whole cluster.
+
+        Args:
+            position: The notification's position.
+            author: Who is acknowledging it.
+            deadline: Timeout in seconds.
+
+        Returns:
+            True for the first acknowledgment, False if the notification was already acknowledged.
+
+        Raises:
+            Rejected: There is no notification at this position, for example because it has expired.
+        """
         check_position(position)
         command = ["acknowledge", position, author, self._host.name]
         is_first, *_ = await steps.propose(self._host, NAME, command, deadline=deadline)
@@ -102,9 +137,17 @@ class Notifications(NotificationsInterface):
 
     aacknowledge = to_async(acknowledge)
 
+    @offered(right="read", workers=True)
     def list(
         self, *, after: int = 0, acknowledged: bool = False, consistency: Consistency = "linearizable"
     ) -> list[Notification]:
+        """Return the unacknowledged notifications, oldest first.
+
+        Args:
+            after: Return only notifications after this position.
+            acknowledged: If true, include acknowledged notifications.
+            consistency: How fresh the list must be.
+        """
         found: list[Notification] = []
         after = to_count(after, "after")
         while True:
@@ -154,7 +197,9 @@ class Notifications(NotificationsInterface):
         """
         return self._backend.add(AsyncIteration(self._cursor(consumer, since, batch)))
 
+    @offered(right="read", workers=True, is_awaited=True)
     def cursor(self, consumer: str, *, consistency: Consistency = "linearizable") -> int | None:
+        """Return the position up to which `consumer` has handled everything, or None for an unknown consumer."""
         check_consumer(consumer)
         return self._host.query(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
@@ -163,33 +208,44 @@ class Notifications(NotificationsInterface):
         check_consumer(consumer)
         return await self._host.aquery(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
+    @offered(right="change", workers=True, is_brief=True)
     @draws_one_id
     @steps.stepwise
     async def advance(self, consumer: str, position: int) -> None:
+        """Record that `consumer` has handled everything up to `position`. Subscriptions do this automatically.
+
+        This never moves the consumer's position backward; use `seek` for that.
+        """
         check_consumer(consumer)
         check_position(position)
         await steps.propose(self._host, NAME, ["advance", consumer, position])
 
     aadvance = to_async(advance)
 
+    @offered(right="change", workers=True, is_brief=True)
     @draws_one_id
     @steps.stepwise
     async def seek(self, consumer: str, position: int) -> None:
+        """Move the stored position of `consumer` forward or backward, so that it next resumes after `position`."""
         check_consumer(consumer)
         check_position(position)
         await steps.propose(self._host, NAME, ["seek", consumer, position])
 
     aseek = to_async(seek)
 
+    @offered(right="change", workers=True, is_brief=True)
     @draws_one_id
     @steps.stepwise
     async def forget(self, consumer: str) -> bool:
+        """Delete the stored position of `consumer`. Return True if it had one, False if it was unknown."""
         check_consumer(consumer)
         return bool(await steps.propose(self._host, NAME, ["forget", consumer]))
 
     aforget = to_async(forget)
 
+    @offered(right="read", workers=True)
     def last(self, *, consistency: Consistency = "local") -> int:
+        """Return the position of the newest notification, or 0 if there has been none."""
         return self._host.query(NAME, lambda tables, _: read_last(tables), consistency=consistency)
 
     alast = to_async(last)

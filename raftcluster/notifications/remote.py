@@ -6,7 +6,7 @@ __lazy_modules__ = ["raftcluster.calls.remote_stream"]
 
 import weakref
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from raftcluster.calls.call import Resumption, SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable
@@ -19,11 +19,8 @@ from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind
 from raftcluster.internal.waiting.late_start import LateStartCursor
-from raftcluster.notifications.interface import NotificationsInterface
+from raftcluster.notifications.api import Notifications
 from raftcluster.notifications.results import Notification
-
-if TYPE_CHECKING:
-    from raftcluster.notifications.api import Notifications
 
 CALLS: Final = CallTable({FellBehind.code: FellBehind})
 
@@ -54,26 +51,9 @@ _FOLLOW: Final = CALLS.add(
 )
 
 
-class RemoteNotifications(ApiPart):
+@CALLS.proxy("notifications")
+class RemoteNotifications(ApiPart, Notifications):
     """Remote proxy for `Node.notifications`."""
-
-    list, alist = CALLS.call("notifications.list", NotificationsInterface.list, right="read")
-    publish, apublish = CALLS.call("notifications.publish", NotificationsInterface.publish, right="change")
-    acknowledge, aacknowledge = CALLS.call(
-        "notifications.acknowledge", NotificationsInterface.acknowledge, right="change"
-    )
-    last, alast = CALLS.call("notifications.last", NotificationsInterface.last, right="read")
-    cursor, acursor = CALLS.call(
-        "notifications.cursor",
-        NotificationsInterface.cursor,
-        run_in_loop=lambda node, **given: node.notifications.acursor(**given),
-        right="read",
-    )
-    advance, aadvance = CALLS.call(
-        "notifications.advance", NotificationsInterface.advance, is_brief=True, right="change"
-    )
-    seek, aseek = CALLS.call("notifications.seek", NotificationsInterface.seek, is_brief=True, right="change")
-    forget, aforget = CALLS.call("notifications.forget", NotificationsInterface.forget, is_brief=True, right="change")
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
@@ -83,13 +63,11 @@ class RemoteNotifications(ApiPart):
     def subscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> Iteration[Notification]:
-        """Subscribe to the stream of notifications. See `Notifications.subscribe`."""
         return RemoteIteration(*self._cursors(consumer, since, batch))
 
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> AsyncIteration[Notification]:
-        """The asyncio version of `subscribe`, for `async for`."""
         return AsyncRemoteIteration(*self._cursors(consumer, since, batch))
 
     def _cursors(

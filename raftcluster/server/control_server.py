@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from raftcluster.calls import access
-from raftcluster.calls.call import Right, SocketCall
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.protocol import CallRequest
 from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, Refusal
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.offers import Right
 from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.node.backend import NodeBackend
 from raftcluster.node.node_calls import StatusWatch

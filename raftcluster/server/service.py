@@ -19,10 +19,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from raftcluster.calls.access import group_socket
-from raftcluster.calls.call import Right
 from raftcluster.calls.socket_path import CONTROL, WORKERS
 from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
+from raftcluster.internal.offers import Right
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system import malloc
 from raftcluster.internal.system.directory_owner import check_may_run_node

@@ -14,8 +14,7 @@ from raftcluster import Node
 from raftcluster.cli.main import main
 from raftcluster.internal import limits
 from raftcluster.lifecycle.backup import schedule
-from raftcluster.lifecycle.backup.interface import DAY
-from raftcluster.lifecycle.backup.schedule import KEY, BackupScheduler
+from raftcluster.lifecycle.backup.schedule import DAY, KEY, BackupScheduler
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.parts import backend_of

@@ -15,9 +15,8 @@ from raftcluster.cli.main import main
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
-from raftcluster.membership.api import Members, read
+from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
 from raftcluster.membership.changes.removal import Quorum
-from raftcluster.membership.interface import FEATURE_TIMEOUT
 from raftcluster.membership.joining import admission
 from raftcluster.membership.joining.absent_members import Rotation, rotation_for_join
 from raftcluster.membership.joining.admission import Admission

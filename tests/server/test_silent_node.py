@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from raftcluster import Envelope, OutcomeUnknown, Unavailable, Worker, WorkerServer
-from raftcluster.config.interface import default_deadline
+from raftcluster.config.api import default_deadline
 from raftcluster.internal import limits
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.maillog import worker as maillog

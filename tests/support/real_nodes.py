@@ -20,7 +20,6 @@ from raftcluster.lifecycle.tombstone_search import TombstoneSearch
 from raftcluster.mail import postconf
 from raftcluster.mail.postfix.extension import USUAL_DIRECTORY
 from raftcluster.membership.api import Members
-from raftcluster.membership.interface import MembersInterface
 from raftcluster.membership.reconciliation import decisions, reconciler
 from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.membership.teardown import destruction as destruction_decisions
@@ -83,8 +82,8 @@ def with_the_usual_deadline() -> set[Callable[..., Any]]:
 
 
 def _of_members(*names: str) -> list[Callable[..., Any]]:
-    """The methods of `node.members` with these names, and their declarations, from which clients take the defaults."""
-    return [getattr(kind, name) for kind in (Members, MembersInterface) for name in names]
+    """The methods of `node.members` with these names, from which clients also take the defaults."""
+    return [getattr(Members, name) for name in names]
 
 
 @pytest.fixture(scope="module")

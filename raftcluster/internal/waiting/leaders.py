@@ -14,6 +14,7 @@ from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
+from raftcluster.internal.offers import offered
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle, Iteration
 
@@ -37,6 +38,7 @@ class Leaders:
         self._relayed: Value = None
         self._relay_followers = Followers()
 
+    @offered(workers=True, is_stream=True)
     def watch(self) -> Iteration[Value]:
         """Return a stream that yields {"leader": name or None} immediately, and again whenever the leader changes."""
         return self._followers.add(Iteration(_Cursor(lambda: {"leader": self._leader()}, FAILURE_SECONDS)))

@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Conversion, NodeOnly
 from raftcluster.codec import Value
-from raftcluster.lifecycle.backup.interface import ScheduledBackupsInterface
+from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 
 CALLS: Final = CallTable(workers=False)
 
 
-class RemoteBackups(ApiPart):
+@CALLS.proxy("backups")
+class RemoteBackups(ApiPart, ScheduledBackups):
     """`Node.backups` in another process."""
 
     def _to_schedule(self, arguments: dict[str, Any]) -> dict[str, Value]:
         """Resolve a relative folder here, because the node has another working directory."""
         return {**arguments, "folder": os.path.abspath(arguments["folder"])}
 
-    schedule, aschedule = CALLS.call("backups.schedule", ScheduledBackupsInterface.schedule, prepare=_to_schedule)
-    cancel, acancel = CALLS.call("backups.cancel", ScheduledBackupsInterface.cancel)
-    status, astatus = CALLS.call("backups.status", ScheduledBackupsInterface.status, right="read")
+    _conversions: ClassVar = {"schedule": Conversion(prepare=_to_schedule)}
+
+    close = NodeOnly()  # type: ignore[assignment]

@@ -8,7 +8,16 @@ some mail is missing.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.lifecycle.backup.file"]
+__lazy_modules__ = [
+    "raftcluster.config.local_keys",
+    "raftcluster.config.rules",
+    "raftcluster.extension",
+    "raftcluster.internal.concurrency.background",
+    "raftcluster.lifecycle.backup.file",
+    "raftcluster.storage.directory",
+    "shlex",
+    "tempfile",
+]
 
 import os
 import shlex
@@ -29,13 +38,14 @@ from raftcluster.internal.arguments import invalid, to_seconds
 from raftcluster.internal.concurrency.background import BackgroundTask
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.waiting.aio import to_async
 from raftcluster.lifecycle.backup.file import save, summarize
-from raftcluster.lifecycle.backup.interface import DAY, ScheduledBackupsInterface
 from raftcluster.storage.directory import sync_directory
 
+DAY: Final = 86_400
 BACKUP_LOOK_SECONDS: Final = 60.0
 """Maximum interval between checks of the schedule, and the retry delay after a failure.
 
@@ -262,7 +272,7 @@ class BackupScheduler:
 
 
 @plain_arguments()
-class ScheduledBackups(ScheduledBackupsInterface):
+class ScheduledBackups:
     """The backups that this node writes automatically. Available as `node.backups`.
 
     The methods may be called from any thread. Once there is a schedule, the backups are written on a dedicated thread.
@@ -271,9 +281,27 @@ class ScheduledBackups(ScheduledBackupsInterface):
     def __init__(self, scheduler: BackupScheduler) -> None:
         self._backend = scheduler
 
+    @offered()
     def schedule(
         self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = True
     ) -> dict[str, Value]:
+        """Write backups to a folder at regular intervals. The schedule replaces any earlier one, and survives restarts.
+
+        Args:
+            folder: The folder for the files. It is created if it does not exist.
+            every: The interval between backups, in seconds or as a string with a unit. The first backup is written
+                immediately, unless the folder already has a recent enough one.
+            keep: How many of the newest backups to keep.
+            with_mail: Include the held messages, as `Node.backup` does. A backup that lacks some of them raises the
+                `backup` alarm until the next backup, and the newest complete backup is then kept as well.
+
+        Returns:
+            The new `status`.
+
+        Raises:
+            Rejected: An argument is invalid.
+            StorageRefusal: The node cannot write to the folder, or the folder would be deleted when the service stops.
+        """
         seconds = to_seconds(every, "every") if isinstance(every, str) else every
         wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep, "with_mail": with_mail})
         _check_not_private(wanted.folder)
@@ -289,10 +317,18 @@ class ScheduledBackups(ScheduledBackupsInterface):
         self._backend.store(wanted)
         return self.status()
 
+    @offered()
     def cancel(self) -> None:
+        """Cancel the schedule, if there is one. Existing backup files are kept."""
         self._backend.cancel()
 
+    @offered(right="read")
     def status(self) -> dict[str, Value]:
+        """Return the schedule and its state, or an empty dict if there is no schedule.
+
+        `files` lists the backups, oldest first, and `next` is the time of the next backup. `failure` says why backups
+        are currently failing or incomplete, and is "" if they are not.
+        """
         return self._backend.status()
 
     aschedule = to_async(schedule)

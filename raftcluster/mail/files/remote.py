@@ -52,7 +52,7 @@ class RemoteFiles(ApiPart):
     log, alog = CALLS.call("files.log", SharedFilesInterface.log, right="change")
     rollback, arollback = CALLS.call("files.rollback", SharedFilesInterface.rollback, right="change")
     results, aresults = CALLS.call(
-        "files.results", SharedFilesInterface.results, _results, prepare=_to_results, waits="wait", right="change"
+        "files.results", SharedFilesInterface.results, run=_results, prepare=_to_results, waits="wait", right="change"
     )
     stored, astored = CALLS.call("files.stored", SharedFilesInterface.stored, right="change")
     hosts, ahosts = CALLS.call("files.hosts", SharedFilesInterface.hosts, right="change")

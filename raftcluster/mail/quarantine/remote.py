@@ -157,7 +157,7 @@ class RemoteQuarantine(ApiPart):
     show, ashow = CALLS.call("quarantine.show", QuarantineInterface.show, right="change")
     headers, aheaders = CALLS.call("quarantine.headers", QuarantineInterface.headers, right="change")
     export, aexport = CALLS.listed(
-        "quarantine.export", QuarantineInterface.export, _exported, workers=False, to_result=b"".join
+        "quarantine.export", QuarantineInterface.export, run=_exported, workers=False, to_result=b"".join
     )
     release, arelease = CALLS.call(
         "quarantine.release",
@@ -176,7 +176,7 @@ class RemoteQuarantine(ApiPart):
     release_many, arelease_many = CALLS.call(
         "quarantine.release_many",
         QuarantineInterface.release_many,
-        _released,
+        run=_released,
         check=lambda result: check_released(result, [each.outcome for each in result]),
         repeatable=False,
         right="change",
@@ -184,7 +184,7 @@ class RemoteQuarantine(ApiPart):
     discard_many, adiscard_many = CALLS.call(
         "quarantine.discard_many",
         QuarantineInterface.discard_many,
-        _discarded,
+        run=_discarded,
         check=lambda result: check_discarded(result, result.claimed),
         right="change",
     )
@@ -198,14 +198,16 @@ class RemoteQuarantine(ApiPart):
     configure, aconfigure = CALLS.call("quarantine.configure", QuarantineInterface.configure, right="change")
     usage, ausage = CALLS.call("quarantine.usage", QuarantineInterface.usage, right="read")
     new_id, anew_id = CALLS.call("quarantine.new_id", QuarantineInterface.new_id, is_brief=True)
-    capture, acapture = CALLS.call("quarantine.capture", QuarantineInterface.capture, _captured, prepare=_to_capture)
+    capture, acapture = CALLS.call(
+        "quarantine.capture", QuarantineInterface.capture, run=_captured, prepare=_to_capture
+    )
 
 
 class QuarantineListings(ApiPart):
     """The calls of the quarantine that only the command line makes."""
 
-    census = CALLS.call("quarantine.census", _census, _census, workers=False)[0]
-    copies = CALLS.call("quarantine.copies", _copies, _copies, workers=False, right="change")[0]
+    census = CALLS.call("quarantine.census", _census, run=_census, workers=False)[0]
+    copies = CALLS.call("quarantine.copies", _copies, run=_copies, workers=False, right="change")[0]
     search_forward = CALLS.call(
-        "quarantine.search_forward", _search_forward, _search_forward, workers=False, right="change"
+        "quarantine.search_forward", _search_forward, run=_search_forward, workers=False, right="change"
     )[0]

@@ -35,9 +35,15 @@ from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.old_releases import OLDEST, is_too_old_product
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
-from raftcluster.membership.api import Members, cluster_info, emptied_remedy, read_with, remove_for_rejoin
+from raftcluster.membership.api import (
+    DEFAULT_TOKEN_LIFETIME,
+    Members,
+    cluster_info,
+    emptied_remedy,
+    read_with,
+    remove_for_rejoin,
+)
 from raftcluster.membership.changes.roles import invitation_verb
-from raftcluster.membership.interface import DEFAULT_TOKEN_LIFETIME
 from raftcluster.membership.joining import address_trial, comparison
 from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.absent_members import is_anyone_absent, left_out_warning, rotation_for_join

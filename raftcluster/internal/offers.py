@@ -1,0 +1,42 @@
+"""The mark with which a method of the node's API is offered to other processes. `calls.call_table` reads it."""
+
+from collections.abc import Callable
+from typing import Any, Literal, TypedDict, Unpack
+
+Right = Literal["read", "change"]
+"""The rights that a group of users can have. `change` implies `read`."""
+
+
+class Offer(TypedDict, total=False):
+    """Who may make a call, and how it runs. All but the last two are fields of `SocketCall`, which describes them."""
+
+    right: Right | None
+    workers: bool
+    waits: str
+    repeatable: bool
+    is_brief: bool
+    is_stream: bool
+    is_listing: bool
+    is_awaited: bool
+    """Whether the node's sockets use the method's asyncio version, and so need no thread."""
+    has_default: bool
+    """Whether the call may return its `default` argument. That value stays in the client, so it may be any object."""
+
+
+def offered[F: Callable[..., Any]](**offer: Unpack[Offer]) -> Callable[[F], F]:
+    """Return a decorator that offers a method to other processes.
+
+    Only root and the node's user may call it, unless `right` admits a group, or `workers` the worker socket's users.
+    """
+
+    def decorate(method: F) -> F:
+        vars(method)["_offer"] = {"workers": False, **offer}
+        return method
+
+    return decorate
+
+
+def offer_of(method: object) -> Offer:
+    """Return the offer of a method, which is empty if the method is not offered."""
+    offer: Offer = getattr(method, "_offer", Offer())
+    return offer
