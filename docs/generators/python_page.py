@@ -20,6 +20,7 @@ from docs.generators.anchors import Anchors
 from docs.generators.python_callers import callers, is_for_workers
 from docs.generators.python_docstring import argument_names, to_line, to_markdown
 from docs.generators.python_source import Definition, Function, find
+from raftcluster.calls.call_table import ApiPart
 from tests.support.checkout import ROOT
 
 INDEX = ROOT / "docs" / "reference" / "python.md"
@@ -334,6 +335,14 @@ def _is_abstract(found: dict[str, Definition], key: str) -> bool:
     return key in found and "abstractmethod" in found[key].decorators
 
 
+def _generated_async_names(name: str) -> list[str]:
+    """Return the asyncio methods of a client's proxy. Its source lacks them, because `CallTable.proxy` adds them."""
+    kind = getattr(raftcluster.types, _last(name)) if name.startswith("types.") else None
+    if not (isinstance(kind, type) and issubclass(kind, ApiPart)):
+        return []
+    return [key for key in vars(kind) if key[0] == "a" and hasattr(kind, key[1:])]
+
+
 def async_names(found: dict[str, Definition]) -> list[str]:
     return [key for key in found if key[0] == "a" and (key[1:] in found or f"__{key[1:]}__" in found)]
 
@@ -388,7 +397,7 @@ def _field(field: Definition) -> str:
 
 def _class(name: str, kind: Definition) -> Iterator[str]:
     found = members(name)
-    asynchronous = async_names(found)
+    asynchronous = _generated_async_names(name) or async_names(found)
     bases = [f"`{base.name}`" for base in kind.bases() if base.name in map(_last, names())]
     facts = [f"The class is derived from {' and '.join(bases)}."] if bases else []
     if (code := found.pop("code", None)) and isinstance(value := getattr(code.node, "value", None), ast.Constant):
@@ -405,7 +414,9 @@ def _class(name: str, kind: Definition) -> Iterator[str]:
     fields = [
         each
         for each in rest.values()
-        if each.is_field and (each.doc or is_enum or not isinstance(each.node, ast.Assign))
+        if each.is_field
+        and each.annotation != "NodeOnly"
+        and (each.doc or is_enum or not isinstance(each.node, ast.Assign))
     ]
     if fields:
         yield "**Attributes:**"

@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from raftcluster.membership.remote import RemoteCerts, RemoteMembers, RemoteTokens
     from raftcluster.node.machine_calls import RemoteLeaders, RemoteObjects, RemoteProposer, RemoteQueries
     from raftcluster.node.remote import RemoteTeardown
-    from raftcluster.node.web_calls import RemoteWeb
     from raftcluster.notifications.remote import RemoteNotifications
+    from raftcluster.server.web.calls import RemoteWeb
     from raftcluster.verification.report import VerificationReport
 
 
@@ -150,7 +150,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
     _remote_objects = RemotePart["RemoteObjects"]("node.machine_calls.RemoteObjects", arguments=_lasting)
     _proposer = RemotePart["RemoteProposer"]("node.machine_calls.RemoteProposer", arguments=_lasting)
     _queries = RemotePart["RemoteQueries"]("node.machine_calls.RemoteQueries", arguments=_lasting)
-    _web = RemotePart["RemoteWeb"]("node.web_calls.RemoteWeb")
+    _web = RemotePart["RemoteWeb"]("server.web.calls.RemoteWeb")
 
     @property
     def _objects(self) -> RemoteObjects:

@@ -54,7 +54,7 @@ from raftcluster.calls.remote_stream import (
 )
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.offers import Offer, offer_of
+from raftcluster.internal.offers import OfferOptions, offer_of
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.records import Decoder, decoder
 from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
@@ -88,7 +88,7 @@ class Conversion(TypedDict, total=False):
     """Assembles the items of a listing in the client. The default is `list`."""
 
 
-class CallFields(Offer, Conversion, total=False):
+class CallFields(OfferOptions, Conversion, total=False):
     """All options of a call."""
 
     part: Callable[[Any], Any]
@@ -216,6 +216,10 @@ class CallTable:
             return finish(await _client(self).arequest(name, given, None))
 
         return _like(api, method), _like(api, amethod)
+
+    def function[**P, T](self, name: str, run: Api[P, T], /, **fields: Unpack[OfferOptions]) -> Api[P, T]:
+        """Add a call that the function `run` executes, and return a client method with the parameters of `run`."""
+        return self.call(name, run, run=run, **fields)[0]
 
     def listed[**P, T](self, name: str, api: Api[P, T], **fields: Unpack[CallFields]) -> Methods[P, T]:
         """Add a call like `call` does, for a result that may be too large for one frame.

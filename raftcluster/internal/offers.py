@@ -7,7 +7,7 @@ Right = Literal["read", "change"]
 """The rights that a group of users can have. `change` implies `read`."""
 
 
-class Offer(TypedDict, total=False):
+class OfferOptions(TypedDict, total=False):
     """Who may make a call, and how it runs. All but the last two are fields of `SocketCall`, which describes them."""
 
     right: Right | None
@@ -23,7 +23,7 @@ class Offer(TypedDict, total=False):
     """Whether the call may return its `default` argument. That value stays in the client, so it may be any object."""
 
 
-def offered[F: Callable[..., Any]](**offer: Unpack[Offer]) -> Callable[[F], F]:
+def offered[F: Callable[..., Any]](**offer: Unpack[OfferOptions]) -> Callable[[F], F]:
     """Return a decorator that offers a method to other processes.
 
     Only root and the node's user may call it, unless `right` admits a group, or `workers` the worker socket's users.
@@ -36,7 +36,7 @@ def offered[F: Callable[..., Any]](**offer: Unpack[Offer]) -> Callable[[F], F]:
     return decorate
 
 
-def offer_of(method: object) -> Offer:
+def offer_of(method: object) -> OfferOptions:
     """Return the offer of a method, which is empty if the method is not offered."""
-    offer: Offer = getattr(method, "_offer", Offer())
+    offer: OfferOptions = getattr(method, "_offer", OfferOptions())
     return offer

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 __lazy_modules__ = [
     "raftcluster.events.audit",
-    "raftcluster.internal.machines.scoped_tables",
     "raftcluster.internal.waiting.leaders",
     "raftcluster.status",
 ]

@@ -275,7 +275,7 @@ class RemoteLeaders(ApiPart, Leaders):
 
     _conversions: ClassVar = {"watch": Conversion(run_in_loop=lambda node: node.api.leaders.awatch())}
 
-    close = NodeOnly()  # type: ignore[assignment]
+    close: NodeOnly = NodeOnly()  # type: ignore[assignment]
 
 
 class RemoteObjects(ApiPart):

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
 
-from raftcluster.calls.call import Run, SocketCall
+from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import CallTable
 from raftcluster.codec import Value
 from raftcluster.config import remote as config
 from raftcluster.leases import remote as leases
 from raftcluster.lifecycle.backup import remote as backups
 from raftcluster.membership import remote as membership
-from raftcluster.node import machine_calls, node_calls, web_calls
+from raftcluster.node import machine_calls, node_calls
 from raftcluster.node import remote as teardown
 from raftcluster.node.backend import NodeBackend
 from raftcluster.notifications import remote as notifications
 from raftcluster.server.metrics import read_metrics
-from raftcluster.server.web import desk_links, tokens
+from raftcluster.server.web import calls as web
 
 
 def _metrics(node: NodeBackend) -> Value:
@@ -28,13 +27,5 @@ def _metrics(node: NodeBackend) -> Value:
 _METRICS: Final = CallTable()
 _METRICS.add(SocketCall("status.metrics", api=_metrics, run=_metrics, right="read", is_brief=True))
 
-_WEB_FUNCTIONS: Final[dict[str, Run]] = {
-    "web.token": tokens.issue,
-    "web.revoke": tokens.revoke,
-    "web.links": desk_links.listed,
-    "web.withdraw": desk_links.withdraw,
-}
-_WEB: Final = [replace(call, run=_WEB_FUNCTIONS[call.name]) for call in web_calls.CALLS]
-
-_MODULES: Final = (node_calls, machine_calls, config, leases, notifications, membership, backups, teardown)
-CORE_TABLES: Final = (*(module.CALLS for module in _MODULES), _WEB, _METRICS)
+_MODULES: Final = (node_calls, machine_calls, config, leases, notifications, membership, backups, teardown, web)
+CORE_TABLES: Final = (*(module.CALLS for module in _MODULES), _METRICS)

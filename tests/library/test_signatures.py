@@ -26,7 +26,7 @@ def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
         members = vars(owner) if inspect.isclass(owner) else ()
         for each in [owner, *(getattr(owner, name) for name in members if name == "__init__" or name[0] != "_")]:
             if (inspect.isfunction(each) or inspect.ismethod(each)) and each.__module__.startswith("raftcluster"):
-                name = each.__qualname__.removeprefix("Core").replace("NodeApi.", "Node.").replace("Interface.", ".")
+                name = each.__qualname__.removeprefix("Core").replace("NodeApi.", "Node.")
                 yield from ((name, one) for one in inspect.signature(each).parameters.values())
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, assert_type
 
 import raftcluster
-from raftcluster import Client, Mail, Node, RaftclusterError, Worker, types
+from raftcluster import Client, Config, Greylist, Leases, Mail, Node, Notifications, RaftclusterError, Worker, types
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 
@@ -144,3 +144,53 @@ def misspelled_names() -> None:
     print(raftcluster.backup.svae)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
     assert_type(raftcluster.Worker("workers.sock"), Worker)
     assert_type(raftcluster.testing.Cluster(1), Cluster)
+
+
+@dataclass
+class Parts:
+    config: Config
+    local: types.LocalConfig
+    lease: Leases
+    notifications: Notifications
+    leaders: types.Leaders
+    members: types.Members
+    tokens: types.Tokens
+    certs: types.Certs
+    backups: types.ScheduledBackups
+    teardown: types.Teardown
+    greylist: Greylist
+    lists: types.GreylistLists
+    records: types.Records
+    correspondents: types.Correspondents
+    maillog: types.MailLog
+    files: types.SharedFiles
+
+
+def parts_of(handle: Node | Worker | Client) -> Parts:
+    """The parts of a worker and of a client are accepted in place of a node's."""
+    return Parts(
+        handle.config,
+        handle.config.local,
+        handle.lease,
+        handle.notifications,
+        handle.leaders,
+        handle.members,
+        handle.tokens,
+        handle.certs,
+        handle.backups,
+        handle.teardown,
+        handle.greylist,
+        handle.greylist.lists,
+        handle.greylist.records,
+        handle.greylist.correspondents,
+        handle.maillog,
+        handle.files,
+    )
+
+
+async def where_the_handles_differ(node: Node, worker: Worker, client: Client) -> None:
+    assert_type(await client.files.aremove("a.txt"), int)
+    await client.files.aremove("a.txt", nod="mx1")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    node.greylist.preload()
+    worker.greylist.preload()  # type: ignore[operator]  # pyright: ignore[reportCallIssue]
+    client.backups.close()  # type: ignore[operator]  # pyright: ignore[reportCallIssue]

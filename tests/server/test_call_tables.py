@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import inspect
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import NamedTuple
 
 import pytest
 
-from raftcluster import Client, NotRunning
-from raftcluster.calls.call_table import result_decoder
+from raftcluster import Client, NotRunning, Worker
+from raftcluster.calls.call_table import ApiPart, result_decoder
 from raftcluster.internal.records import decoder, plain
+from tests.library.public_calls import PARTS
 from tests.support.program import CALLS
 
 CLIENT = Client("unused")
@@ -47,6 +49,31 @@ def test_call_that_records_an_author_names_that_parameter():
 
     shared = [call for call in CALLS.values() if (call.workers or call.right) and call.run is not None]
     assert [call.name for call in shared if has_author(call.api) and not has_author(call.run)] == []
+
+
+RUN_IN_THE_CLIENT = """
+    config.load config.register files.read greylist.check greylist.check_many greylist.correspondents.load
+    greylist.lists.drop greylist.lists.load greylist.records.export greylist.records.load
+""".split()
+"""The methods that a proxy inherits on purpose, because they only need its other methods or its own helpers."""
+
+
+@pytest.mark.parametrize("kind", [Client, Worker])
+def test_proxy_inherits_only_methods_that_work_without_a_node(kind):
+    """A new method needs the mark `offered`, or else a method or a `NodeOnly` in the proxy."""
+    inherited = set()
+    with kind("unused") as handle:
+        for path in PARTS:
+            proxy = type(attrgetter(path)(handle))
+            api = next(base for base in proxy.__mro__ if not issubclass(base, ApiPart))
+            names = [name for name in dir(api) if name[0] != "_" and getattr(proxy, name) is getattr(api, name)]
+            inherited |= {f"{path}.{name}" for name in names if not (name[0] == "a" and name[1:] in names)}
+    assert sorted(inherited) == RUN_IN_THE_CLIENT
+
+
+def test_proxy_lacks_what_only_the_node_has():
+    with pytest.raises(AttributeError, match="only the node's own process has 'preload'"):
+        CLIENT.greylist.preload()
 
 
 def test_decoder_restores_nested_records():

@@ -22,4 +22,4 @@ class RemoteBackups(ApiPart, ScheduledBackups):
 
     _conversions: ClassVar = {"schedule": Conversion(prepare=_to_schedule)}
 
-    close = NodeOnly()  # type: ignore[assignment]
+    close: NodeOnly = NodeOnly()  # type: ignore[assignment]

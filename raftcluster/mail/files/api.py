@@ -6,11 +6,15 @@ In `node.config` a file is the key `files/NAME`, and one host's version is an ov
 from __future__ import annotations
 
 __lazy_modules__ = [
+    "raftcluster.config.api",
+    "raftcluster.internal.retries.repetitions",
     "raftcluster.mail.files",
     "raftcluster.mail.files.source",
     "raftcluster.mail.files.usage",
     "raftcluster.mail.files.writer",
     "raftcluster.mail.postconf",
+    "raftcluster.status",
+    "tempfile",
 ]
 
 import time
@@ -34,12 +38,12 @@ from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.absence import look_up
+from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack, with_text
-from raftcluster.mail.files.interface import SharedFilesInterface
 from raftcluster.mail.files.limits import FILES_WAIT_SECONDS
 from raftcluster.mail.files.results import FileChange, FileRow, HostResult, Outcome
 from raftcluster.mail.files.source import check_change, prepare
@@ -58,7 +62,7 @@ FILES_POLL_SECONDS: Final = 0.1
 
 
 @plain_arguments()
-class SharedFiles(SharedFilesInterface):
+class SharedFiles:
     """The files that every mail host has, such as Postfix's tables.
 
     The cluster stores each file with its history, and each node that has a folder for files writes them there. A host
@@ -84,6 +88,7 @@ class SharedFiles(SharedFilesInterface):
             return {}
         return {"files-unusable": " ".join(self._writer.errors)}
 
+    @offered(right="change")
     @draws_one_id
     def put(
         self,
@@ -96,6 +101,32 @@ class SharedFiles(SharedFilesInterface):
         reason: str = "",
         author: str = "",
     ) -> FileChange:
+        """Store the text of a file, unless the file already has that text.
+
+        If this host has Postfix, its `postmap` checks the text first. If this node also has a folder for files and
+        `node` is not given, a line is rejected if the Postfix setting that refers to the file cannot use it. A
+        duplicate entry in a `.table` file is stored as a comment. The hosts write the file afterward; use `results` to
+        wait for them.
+
+        Args:
+            name: The file's name. It ends in `.table`, `.cidr`, `.pcre`, `.regexp` or `.txt`.
+            content: The text as a `str`, or as `bytes` that are compressed with zlib.
+            node: Store the text for this member only.
+            force: Store the text even if it is empty, has lost half of the file's lines or keys, contains secrets, or
+                has a line that Postfix would probably not read as intended. Of two entries with the same key, the first
+                wins.
+            expect_revision: Store the text only if the file still has this revision. 0 means that there is no file.
+            reason, author: Why and by whom the file is changed, for its history.
+
+        Returns:
+            The file's `revision`, and in `changed` whether this call created it.
+
+        Raises:
+            RevisionMismatch: The file does not have the expected revision.
+            Rejected: The name or the text is invalid, the text needs `force`, `node` is not a member, or a capacity
+                limit is reached.
+            Refusal: The text could not be checked.
+        """
         key = _key(name, node)
         text = prepare(name, inflate(name, content), force=force)
         entry = self._config.entry(key, consistency="linearizable")  # This also brings the members up to date.
@@ -125,7 +156,21 @@ class SharedFiles(SharedFilesInterface):
         revision = self._config.set(key, packed, reason=reason, author=author, expect_revision=expect_revision)
         return FileChange(revision, True)
 
+    @offered(right="change")
     def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersion:
+        """Return a stored version of a file.
+
+        For a version stored by `put`, `value` is the text, compressed with zlib.
+
+        Args:
+            name: The file's name.
+            node: Return this member's own version, or the cluster's if it has none.
+            revision: Return the file as it was at this revision instead of the current version.
+
+        Raises:
+            Rejected: There is no such file.
+            Unavailable: This node has no such file, and no quorum confirms that there is none.
+        """
         keys = (_key(name, node), _key(name, None))
 
         def find() -> ConfigVersion:
@@ -145,8 +190,22 @@ class SharedFiles(SharedFilesInterface):
         """
         return with_text(name, self.get(name, node=node, revision=revision)._asdict())
 
+    @offered(right="change")
     @draws_one_id
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
+        """Stop sharing a file. The hosts keep their copies, since Postfix defers mail when a table is missing.
+
+        Args:
+            name: The file's name.
+            node: Remove only this member's own version.
+            reason, author: Why and by whom the file is removed, for its history.
+
+        Returns:
+            The revision of the removal.
+
+        Raises:
+            Rejected: There is no such file.
+        """
         key = PREFIX + name  # Any name, so that a key of `config set` can be removed.
         if self._config.entry(key if node is None else override(node, key), consistency="linearizable") is None:
             if revision := self._first_revision():
@@ -154,7 +213,14 @@ class SharedFiles(SharedFilesInterface):
             raise _no_file(name, f" of {node}" if node else " of all hosts")
         return self._config.delete(key, node=node, reason=reason, author=author)
 
+    @offered(right="change")
     def log(self, name: str = "", *, limit: int = 100) -> list[FileRow]:
+        """Return the latest changes, newest first.
+
+        Args:
+            name: Return only the changes of this file. By default, those of all files are returned.
+            limit: The maximum number of changes to return.
+        """
         limit = to_count(limit, "limit")
         found = [
             _row(each)
@@ -163,8 +229,22 @@ class SharedFiles(SharedFilesInterface):
         ]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 
+    @offered(right="change")
     @draws_one_id
     def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRow]:
+        """Restore files as they were at a revision, together with the hosts' own versions, in one transaction.
+
+        Args:
+            revision: The revision to go back to.
+            name: The file to restore. By default all files are restored.
+            reason, author: Why and by whom the files are restored, for their history.
+
+        Returns:
+            The versions that the call created. Empty if nothing has changed since `revision`.
+
+        Raises:
+            Rejected: There is no such file, or the history does not reach back to `revision`.
+        """
         self._config.revision(consistency="linearizable")  # A node that is behind would miss changes to undo.
         changed = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
         found = [each for each in changed if _is_of_file(name, each.key)]
@@ -180,9 +260,24 @@ class SharedFiles(SharedFilesInterface):
         """Return the revision that an earlier attempt of this call created inside `once`, or else 0."""
         return self._config.transact([], []) if is_repetition(self._host) else 0
 
+    @offered(right="change", waits="wait")  # On the socket, `deadline` is named `wait`.
     def results(
         self, name: str, revision: int, *, node: str | None = None, deadline: float = FILES_WAIT_SECONDS
     ) -> list[HostResult]:
+        """Wait until the hosts have applied a change to a file, and return each host's result.
+
+        Args:
+            name: The file's name.
+            revision: The revision of the change.
+            node: Ask only this member, about its own version.
+            deadline: The timeout in seconds.
+
+        Returns:
+            A row for each host, with one of the following values in `result`. `written` and `absent` mean that the host
+            has applied the change, and `left over` that it keeps its copy of a removed file. With `failed`, the row's
+            `problem` gives the cause. A host is `late` if it is running but has no result by the deadline, and `down`
+            if it has no link. `own version` and `no folder` mean that the change does not affect the host.
+        """
         end = time.monotonic() + deadline
         overrides = set() if node else set(self._config.keys(f"{NODES}/"))
         entry = self._config.effective(PREFIX + name, node) if node else self._config.entry(PREFIX + name)
@@ -207,13 +302,17 @@ class SharedFiles(SharedFilesInterface):
                 return found
             time.sleep(FILES_POLL_SECONDS)
 
+    @offered(right="change")
     def hosts(self) -> list[dict[str, object]]:
+        """Return a dict for each member, with its name as `node`, its `state`, and the `files` of its status."""
         return [
             {"node": each["name"], "state": each["state"], "files": each["status"] and each["status"].get("files")}
             for each in self._overview()["members"]
         ]
 
+    @offered(right="change")
     def stored(self) -> list[FileRow]:
+        """Return the current version of each file: first those of the cluster, and then those of single hosts."""
         return [_row(entry) for key in self._keys() if (entry := self._config.entry(key))]
 
     def _prefixes(self, name: str) -> list[str]:

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import zlib
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
 
-from raftcluster.calls.call_table import ApiPart, CallTable
+from raftcluster.calls.call_table import ApiPart, CallTable, Conversion, NodeOnly
 from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import to_async
-from raftcluster.mail.files import content, limits
-from raftcluster.mail.files.interface import SharedFilesInterface
-
-if TYPE_CHECKING:
-    from raftcluster.mail.files.api import SharedFiles
+from raftcluster.mail.files import limits
+from raftcluster.mail.files.api import SharedFiles
 
 CALLS: Final = CallTable(workers=False)
 
@@ -34,7 +31,8 @@ def _results(
     return extension.files.results(name, revision, node=node, deadline=wait)
 
 
-class RemoteFiles(ApiPart):
+@CALLS.proxy("files")
+class RemoteFiles(ApiPart, SharedFiles):
     """`Node.files` in another process: see `SharedFiles`."""
 
     def _to_put(self, arguments: dict[str, Any]) -> dict[str, Value]:
@@ -46,19 +44,20 @@ class RemoteFiles(ApiPart):
     def _to_results(self, arguments: dict[str, Any]) -> dict[str, Value]:
         return {"wait" if name == "deadline" else name: value for name, value in arguments.items()}
 
-    put, aput = CALLS.call("files.put", SharedFilesInterface.put, prepare=_to_put, right="change")
-    get, aget = CALLS.call("files.get", SharedFilesInterface.get, right="change")
-    remove, aremove = CALLS.call("files.remove", SharedFilesInterface.remove, right="change")
-    log, alog = CALLS.call("files.log", SharedFilesInterface.log, right="change")
-    rollback, arollback = CALLS.call("files.rollback", SharedFilesInterface.rollback, right="change")
-    results, aresults = CALLS.call(
-        "files.results", SharedFilesInterface.results, run=_results, prepare=_to_results, waits="wait", right="change"
-    )
-    stored, astored = CALLS.call("files.stored", SharedFilesInterface.stored, right="change")
-    hosts, ahosts = CALLS.call("files.hosts", SharedFilesInterface.hosts, right="change")
+    _conversions: ClassVar = {
+        "put": Conversion(prepare=_to_put),
+        "results": Conversion(run=_results, prepare=_to_results),
+    }
 
-    def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
-        """Like `get`, but return the `text` instead of the compressed `value`."""
-        return content.with_text(name, self.get(name, node=node, revision=revision)._asdict())
+    aread = to_async(SharedFiles.read)
+    alarms: NodeOnly = NodeOnly()  # type: ignore[assignment]
 
-    aread = to_async(read)
+    if TYPE_CHECKING:  # Only the proxy has these asyncio versions.
+        aput = to_async(SharedFiles.put)
+        aget = to_async(SharedFiles.get)
+        aremove = to_async(SharedFiles.remove)
+        alog = to_async(SharedFiles.log)
+        arollback = to_async(SharedFiles.rollback)
+        aresults = to_async(SharedFiles.results)
+        astored = to_async(SharedFiles.stored)
+        ahosts = to_async(SharedFiles.hosts)

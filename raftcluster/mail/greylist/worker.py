@@ -311,7 +311,7 @@ class WorkerChecker(Checker):
         ]
 
 
-class WorkerGreylist(GreylistChecks, RemoteGreylist):
+class WorkerGreylist(RemoteGreylist):
     """`Node.greylist` in another process, with its checks.
 
     All methods may be called from any thread, but a callback must not call a method that blocks. Times are in seconds.
@@ -320,6 +320,10 @@ class WorkerGreylist(GreylistChecks, RemoteGreylist):
     def __init__(self, client: StreamClient, on_unavailable: Action | None = None) -> None:
         super().__init__(client)
         self._checker = WorkerChecker(client, on_unavailable)
+
+    # Unlike the node's methods, these take no `source`: the node logs every check of another process as `worker`.
+    submit = GreylistChecks.submit  # type: ignore[assignment]
+    submit_many = GreylistChecks.submit_many  # type: ignore[assignment]
 
 
 def _lacks_greylist(connection: NodeConnection) -> bool:

@@ -7,7 +7,18 @@ only in this node's files, not in the Raft log, snapshots or backups. `read` ret
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.maillog.exporter", "raftcluster.mail.maillog.formats"]
+__lazy_modules__ = [
+    "raftcluster.config.local_keys",
+    "raftcluster.mail.greylist.machine.check",
+    "raftcluster.mail.greylist.verdict",
+    "raftcluster.mail.maillog",
+    "raftcluster.mail.maillog.entry",
+    "raftcluster.mail.maillog.exporter",
+    "raftcluster.mail.maillog.formats",
+    "raftcluster.mail.maillog.settings",
+    "raftcluster.mail.maillog.writer",
+    "raftcluster.status",
+]
 
 import os
 import threading
@@ -20,6 +31,7 @@ from typing import Any
 from raftcluster.config.local_keys import LocalValues
 from raftcluster.errors import Forked, Rejected
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.offers import offered
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.version import VERSION
 from raftcluster.mail.greylist.machine.check import Mail
@@ -28,7 +40,6 @@ from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.entry import LOG, MailLogEntry
 from raftcluster.mail.maillog.exporter import Exporter
 from raftcluster.mail.maillog.formats import Device
-from raftcluster.mail.maillog.interface import MailLogInterface
 from raftcluster.mail.maillog.settings import PREFIX, MailLogSettings
 from raftcluster.mail.maillog.writer import MailLogWriter
 from raftcluster.mail.text import cut
@@ -183,7 +194,7 @@ class MailLogBackend:
             exporter.wake()
 
 
-class MailLog(MailLogInterface):
+class MailLog:
     """This node's log of decisions about mail, with one entry per recipient of a message.
 
     The greylist logs its decisions here, and an application adds its own with `write`. The log is not replicated;
@@ -194,6 +205,7 @@ class MailLog(MailLogInterface):
         self._backend = backend
         self._pid = os.getpid()
 
+    @offered(workers=True, is_brief=True)
     def write(
         self,
         category: str,
@@ -210,6 +222,27 @@ class MailLog(MailLogInterface):
         instance: str = "",
         source: str = "product",
     ) -> None:
+        """Log the decision of another protection, such as a virus scanner.
+
+        The call never blocks. Values are truncated to 1,000 characters. Nothing is logged while the mail log is
+        disabled.
+
+        Args:
+            category: The name of the protection.
+            action: What the protection decided.
+            client: The IP address of the SMTP client.
+            helo: The name that the client gave in HELO or EHLO.
+            sender, recipient: The envelope addresses, not those in the message's header.
+            reason: The reason for the decision.
+            message_id, subject: The corresponding fields of the message's header.
+            client_name: The host name of the client.
+            instance: The mail server's id for the SMTP transaction.
+            source: The name of the caller.
+
+        Raises:
+            Rejected: `category` or `action` is empty, or the category is reserved for the log's own entries.
+            Forked: This process is a fork of the one that opened the node.
+        """
         if os.getpid() != self._pid:
             raise Forked(
                 f"this node was opened in process {self._pid} and this is a fork of it",
@@ -250,8 +283,26 @@ class MailLog(MailLogInterface):
         """
         return files.entries(self._backend.folder, since)
 
+    @offered(waits="seconds")
     def flush(self, seconds: float = 10.0) -> bool:
+        """Wait until all earlier entries are on disk, except any that had to be dropped.
+
+        Args:
+            seconds: The timeout.
+
+        Returns:
+            True if no entries are left to write, and False if the timeout expired.
+        """
         return self._backend.flush(seconds)
 
+    @offered()
     def status(self) -> MailLogStatus:
+        """Return the state of the log.
+
+        Returns:
+            A dict. `enabled` is the setting of that name. `first` and `last` are the numbers of the oldest and the
+            newest entry, and `bytes` is the size of the files. `dropped` counts the entries that were dropped since the
+            log was opened or enabled, and `unsure` those that may be lost because a sync failed. `trouble` describes
+            the current problem, if any. `export` is the state of the export, or None if there is none.
+        """
         return self._backend.status()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.maillog.merge"]
-
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
@@ -23,8 +21,7 @@ from raftcluster.mail.maillog import remote
 from raftcluster.mail.maillog.api import MailLog, MailLogBackend
 from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
-from raftcluster.mail.maillog.interface import LINES
-from raftcluster.mail.maillog.merge import LineBatch
+from raftcluster.mail.maillog.merge import LINES, LineBatch
 
 MAILLOG_STREAMS: Final = 8
 """Maximum number of concurrent streams on which members read this node's mail log, one per reading client."""

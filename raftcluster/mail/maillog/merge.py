@@ -23,6 +23,7 @@ from operator import itemgetter
 from queue import Empty, Full, Queue
 from typing import Final, NamedTuple
 
+from raftcluster.calls.call import SocketCall
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits as core_limits
@@ -31,6 +32,8 @@ from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, parse, tim
 from raftcluster.mail.maillog.files import LogPage
 from raftcluster.transport.ports import MessageStream
 
+LINES: Final = SocketCall("logs.lines", workers=False, right="change", is_stream=True)
+"""The call that streams the merged log, which `remote_reading` parses."""
 MAILLOG_IDLE_SECONDS: Final = 900.0
 """Idle timeout for a stream on which a member reads this node's log. Long, because a person may be using a pager."""
 

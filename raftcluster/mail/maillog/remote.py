@@ -12,7 +12,7 @@ from raftcluster.calls.call_table import ApiPart, CallTable, declared_by
 from raftcluster.calls.remote_stream import RemoteIteration
 from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import to_async
-from raftcluster.mail.maillog.interface import MailLogInterface
+from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.remote_reading import LogCursor
 from raftcluster.mail.text import cut
 
@@ -29,17 +29,19 @@ class _Owner(Protocol):
         """Count the entries that a worker has dropped."""
 
 
-class RemoteMailLog(ApiPart):
+@CALLS.proxy("maillog")
+class RemoteMailLog(ApiPart, MailLog):
     """`Node.maillog` in another process, which logs the decisions of its own mail filters with it."""
 
-    flush, aflush = CALLS.call("maillog.flush", MailLogInterface.flush, waits="seconds", workers=False)
-    status, astatus = CALLS.call("maillog.status", MailLogInterface.status, workers=False)
-
-    @declared_by(MailLogInterface.write)
+    @declared_by(MailLog.write)
     def write(self, entry: dict[str, Value]) -> None:
         self._send({name: cut(value) for name, value in entry.items()})
 
     awrite = to_async(write)
+
+    if TYPE_CHECKING:  # Only the proxy has these asyncio versions.
+        aflush = to_async(MailLog.flush)
+        astatus = to_async(MailLog.status)
 
     def read(self, since: float = 0.0) -> Iterator[MailLogEntry]:
         """Yield the node's own entries, oldest first, as `MailLog.read` does."""
@@ -56,7 +58,7 @@ def _count_dropped(extension: _Owner, *, counts: Value, since: float) -> None:
     extension.count_dropped(counts)
 
 
-WRITE: Final = CALLS.add(SocketCall("maillog.write", api=MailLogInterface.write, is_brief=True))
+WRITE: Final = CALLS["maillog.write"]
 COUNT_DROPPED: Final = CALLS.add(
     SocketCall("maillog.count_dropped", run=_count_dropped, api=_count_dropped, is_brief=True)
 )

@@ -38,7 +38,6 @@ from raftcluster.mail.postfix.moving_in import move_lines
 
 if TYPE_CHECKING:
     from raftcluster.mail.greylist.api import Greylist
-    from raftcluster.mail.greylist.remote import RemoteGreylist
 
 _MOVE_SHARE: Final = 0.4
 """Fraction of the time that the migration's commands may use, so that most checks are not delayed."""
@@ -58,7 +57,7 @@ class _Origin(TypedDict):
 
 
 def move_in(
-    greylist: Greylist | RemoteGreylist,
+    greylist: Greylist,
     predecessor: str,
     *sources: str | os.PathLike[str],
     config: str | os.PathLike[str] | None = None,
@@ -210,7 +209,7 @@ def _put_throttled(put: Callable[..., list[int]], *arguments: Value) -> list[int
 class _Move:
     """Applies a migration's changes to the cluster. A rejected setting or list file is reported and skipped."""
 
-    def __init__(self, greylist: Greylist | RemoteGreylist, found: Inventory, dry_run: bool, origin: _Origin) -> None:
+    def __init__(self, greylist: Greylist, found: Inventory, dry_run: bool, origin: _Origin) -> None:
         self._greylist = greylist
         self.stored = stored_rows(greylist.records)
         self._found = found

@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.calls.preparation"]
+__lazy_modules__ = ["raftcluster.calls.preparation", "raftcluster.calls.remote_stream"]
 
 from operator import attrgetter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.preparation import Preparation
+from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.internal.waiting.aio import to_async
-from raftcluster.mail.greylist.lists import file_import
-from raftcluster.mail.greylist.lists.interface import FileStoreInterface, GreylistListsInterface
+from raftcluster.mail.greylist.lists.api import GreylistLists, ListsBackend
 
 CALLS: Final = CallTable()
-_BACKEND: Final = attrgetter("backend.lists")
 
 
-class RemoteFileStore(ApiPart):
+@CALLS.proxy("greylist.lists", part=attrgetter("backend.lists"))
+class RemoteFileStore(ApiPart, ListsBackend):
     """The `FileStore` of an import that runs in another process."""
-
-    part = CALLS.call("greylist.lists.part", FileStoreInterface.part, is_brief=True, part=_BACKEND, right="change")[0]
-    put_part = CALLS.call("greylist.lists.put_part", FileStoreInterface.put_part, part=_BACKEND, right="change")[0]
-    put_file = CALLS.call("greylist.lists.put_file", FileStoreInterface.put_file, part=_BACKEND, right="change")[0]
 
     def version_of(self, name: str) -> str:
         files = RemoteLists(self._client).files(consistency="linearizable")
@@ -32,27 +28,13 @@ class RemoteFileStore(ApiPart):
         return Preparation(self._client, None).is_repetition()
 
 
-class RemoteLists(ApiPart):
+@CALLS.proxy("greylist.lists")
+class RemoteLists(ApiPart, GreylistLists):
     """Proxy for `Greylist.lists` in another process."""
 
-    add, aadd = CALLS.call("greylist.lists.add", GreylistListsInterface.add, right="change")
-    add_all, aadd_all = CALLS.call("greylist.lists.add_all", GreylistListsInterface.add_all, right="change")
-    remove, aremove = CALLS.call("greylist.lists.remove", GreylistListsInterface.remove, right="change")
-    show, ashow = CALLS.call("greylist.lists.show", GreylistListsInterface.show, right="change")
-    test, atest = CALLS.call("greylist.lists.test", GreylistListsInterface.test, right="change")
-    changes, achanges = CALLS.call(
-        "greylist.lists.changes",
-        GreylistListsInterface.changes,
-        is_brief=True,
-        right="change",
-    )
-    revision, arevision = CALLS.call("greylist.lists.revision", GreylistListsInterface.revision, right="change")
-    files, afiles = CALLS.call("greylist.lists.files", GreylistListsInterface.files, right="change")
-    load = file_import.load
-    aload = to_async(file_import.load)
-    drop = file_import.drop
-    adrop = to_async(file_import.drop)
+    def __init__(self, client: StreamClient) -> None:
+        super().__init__(client)
+        self._backend = RemoteFileStore(client)
 
-    @property
-    def _backend(self) -> RemoteFileStore:
-        return RemoteFileStore(self._client)
+    if TYPE_CHECKING:  # Only the proxy has this asyncio version.
+        arevision = to_async(GreylistLists.revision)

@@ -6,8 +6,14 @@ and forgotten like any triplet. It expires one `life` after the last mail to it.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.greylist.records.postfix_log"]
+__lazy_modules__ = [
+    "raftcluster.mail.greylist.envelope.addresses",
+    "raftcluster.mail.greylist.machine.machine",
+    "raftcluster.mail.greylist.records.postfix_log",
+    "raftcluster.mail.greylist.settings.known",
+]
 
+from collections.abc import Sequence
 from io import BufferedIOBase
 from typing import Final
 
@@ -15,6 +21,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
+from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
@@ -22,7 +29,6 @@ from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_brackets, without_srs
-from raftcluster.mail.greylist.interface import CorrespondentsInterface, Outgoing
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.record import Record, node_label
 from raftcluster.mail.greylist.machine.rules import (
@@ -40,6 +46,8 @@ from raftcluster.mail.greylist.settings.known import KnownSettings
 log = get_queued_logger("raftcluster.greylist")
 _failures = QuietLog(log)
 
+Outgoing = Sequence[tuple[str | bytes, str | bytes]]
+"""The envelope sender and recipient of each mail that local users sent."""
 BATCH_ROWS: Final = 100
 """Maximum number of correspondents in one command."""
 PATH_BYTES: Final = 256
@@ -49,7 +57,7 @@ _LATEST: Final = 2**62
 
 
 @plain_arguments("submit")
-class Correspondents(CorrespondentsInterface):
+class Correspondents:
     """The addresses that local users write to, learned from outgoing mail. Their replies pass without a wait.
 
     A correspondent expires one `life` after the last mail to it. All methods may be called from any thread.
@@ -59,9 +67,24 @@ class Correspondents(CorrespondentsInterface):
         self._host = host
         self._settings = settings
 
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def add(self, mails: Outgoing) -> int:
+        """Store the recipients of outgoing mails as correspondents of their senders, on all nodes.
+
+        Bounces and invalid addresses are skipped. So is mail within one domain, because spam often forges such replies.
+
+        Args:
+            mails: The envelope of each mail, as a pair of sender and recipient.
+
+        Returns:
+            The number of correspondents that were stored or renewed.
+
+        Raises:
+            Rejected: The setting `correspondents` is off, or `mails` is not a list of such pairs.
+            Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. It is safe to retry.
+        """
         settings = (await steps.call(self._settings.read, "local")).settings
         if not settings.correspondents:
             remedy = "run `raftcluster greylist settings correspondents=on`"
