@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults
+from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults, has_strict_guarantees
 from raftcluster.objects.methods import command, read
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
@@ -15,11 +16,25 @@ from raftcluster.objects.table import Table
 _BUCKETS: Final = 60
 """Number of buckets per window. All counts in a bucket expire together."""
 _WINDOWS: Final = 8
-"""Number of windows per key. A caller that needs more varies its `seconds`, so the counts are then merged."""
+"""Number of windows per key beyond which release 3.0 merges their counts."""
 _SHARED: Final = 0.0
-"""Stands for the `seconds` of counts that were merged, or taken under 1.0. They apply to every window of their key."""
-_Windows = dict[float, dict[float, int]]
-"""The counts of a key's buckets, by the `seconds` of their window and then by their time of expiry."""
+"""Stands for the `seconds` of counts that 3.0 has merged, or 1.0 has taken. They apply to every window of their key."""
+_TIME_STEP: Final = 0.001
+"""The resolution of cluster time in seconds. The counts of a shorter window would expire at once."""
+
+
+@dataclass(slots=True)
+class _Window:
+    """What a key has taken with one value of `seconds`."""
+
+    limit: int = 0
+    """The limit of the latest call that took something, or 0 if other windows cannot be recognized by it."""
+    buckets: dict[float, int] = field(default_factory=dict)
+    """The counts by their time of expiry."""
+
+
+_Windows = dict[float, _Window]
+"""The windows of a key, by their `seconds`."""
 
 
 class RateExceeded(Rejected):
@@ -34,12 +49,14 @@ class RateLimit(Replicated):
 
         class Recipients(RateLimit, name="recipients"): ...
 
-    Across all nodes, no more than `limit` units are taken in any span of `seconds`. A unit counts against the limit for
-    `seconds`, plus up to a sixtieth of that. A key uses no storage once all its counts have expired.
+    Across all nodes, a call succeeds only if its units and those that still count are within its `limit`. A unit counts
+    for the `seconds` with which it was taken, plus about a sixtieth of that. A key uses no storage once all its counts
+    have expired.
 
-    A key has a separate window for each value of `seconds`. A ninth value merges their counts, so a limit whose
-    `seconds` varies is exceeded by at most seven calls. Take two limits in one command, so that neither counts if the
-    other is exceeded:
+    `limit` and `seconds` may vary from call to call, as with the seconds until midnight. A key can also have separate
+    limits, such as one per minute and one per hour: two windows are counted separately if one is at least twice as long
+    as the other, and their latest calls have stated different limits. Take both in one command, so that neither counts
+    if the other is exceeded. Their limits may then also be equal:
 
         class Messages(RateLimit, name="messages"):
             @command
@@ -52,7 +69,7 @@ class RateLimit(Replicated):
     _windows = Table(list[tuple[float, int]], key=str)
     """The sorted buckets of each key, as (cluster time of expiry, count).
 
-    The shared buckets come first. Each other window follows after a header of (-seconds, 0).
+    The shared buckets come first. Each other window follows after a header of (-seconds, limit).
     """
 
     @command
@@ -60,8 +77,7 @@ class RateLimit(Replicated):
         """Take `count` units from the allowance of `key`, if that many are left.
 
         Args:
-            key: What the limit applies to, such as a user name. Calls with the same key and `seconds` share their
-                counts, even if their `limit` differs.
+            key: What the limit applies to, such as a user name.
             count: Number of units to take. 0 only queries how many are left.
             limit: Maximum number of units that the key may take within one window.
             seconds: The length of the window.
@@ -77,18 +93,28 @@ class RateLimit(Replicated):
             remedy = "give a count of 0 or more, and more than 0 seconds"
             raise Rejected(f"a count of {count} in {seconds:g} seconds", subject=key, remedy=remedy)
         windows = self.__windows_of(key)
-        own = seconds if has_safe_defaults() else _SHARED
-        if has_consistent_results() and own not in windows and len(windows) >= _WINDOWS:
-            windows = {_SHARED: dict(sum(map(Counter, windows.values()), Counter[float]()))}
-        bucket_seconds = seconds / _BUCKETS
-        left = limit - _used(windows, own) - count
+        if has_strict_guarantees():
+            length = max(seconds, _TIME_STEP)
+            own = step = _own_window(windows, length)
+            stated = 0 if self.__is_further_limit(key, own, limit) else limit
+        else:
+            length = step = seconds
+            own = seconds if has_safe_defaults() else _SHARED
+            stated = 0
+            if has_consistent_results() and own not in windows and len(windows) >= _WINDOWS:
+                merged = sum((Counter(each.buckets) for each in windows.values()), Counter[float]())
+                windows = {_SHARED: _Window(buckets=dict(merged))}
+        bucket_seconds = step / _BUCKETS
+        left = limit - _used(windows, own, stated) - count
         if left < 0:
             raise RateExceeded(f"{key} has a limit of {limit} in {seconds:g} s", subject=key, remedy="try again later")
         if count:
-            expiry = (self.now // bucket_seconds + _BUCKETS + 1) * bucket_seconds
-            window = windows.setdefault(own, {})
-            window[expiry] = window.get(expiry, 0) + count
-            self._windows.set(key, _row_of(windows), expires=max(map(max, windows.values())))
+            # The buckets keep the window's grid, so that calls with nearly the same `seconds` share them.
+            expiry = ((self.now + (length - step)) // bucket_seconds + _BUCKETS + 1) * bucket_seconds
+            window = windows.setdefault(own, _Window())
+            window.limit = stated
+            window.buckets[expiry] = window.buckets.get(expiry, 0) + count
+            self._windows.set(key, _row_of(windows), expires=max(max(each.buckets) for each in windows.values()))
         return left
 
     @read
@@ -96,35 +122,60 @@ class RateLimit(Replicated):
         """Return the number of units that `key` has taken within its window of `seconds`, or else its fullest one."""
         windows = self.__windows_of(key)
         if seconds is None:
-            return max((_used(windows, each) for each in windows), default=0)
-        return _used(windows, seconds)
+            return max((_used(windows, own, window.limit) for own, window in windows.items()), default=0)
+        own = _own_window(windows, seconds) if has_strict_guarantees() else seconds
+        return _used(windows, own, windows.get(own, _Window()).limit)
 
     @command
     def reset(self, key: str) -> None:
         """Reset the usage of `key` to zero, in all its windows."""
         self._windows.delete(key)
 
+    def __is_further_limit(self, key: str, own: float, limit: int) -> bool:
+        """Return whether this command has already taken from another window of the key, with the same limit.
+
+        The two calls then take the same units, and the equal limits are a coincidence.
+        """
+        first_windows = vars(self).setdefault("_RateLimit__first_windows", {})  # Each command gets a new `self`.
+        return bool(first_windows.setdefault((key, limit), own) != own)
+
     def __windows_of(self, key: str) -> _Windows:
         """Return the key's unexpired buckets. A window without any is omitted."""
         now = self.now
         windows: _Windows = {}
-        seconds = _SHARED
+        seconds, limit = _SHARED, 0
         for expiry, count in self._windows.get(key, ()):
             if expiry < 0:
-                seconds = -expiry
+                seconds, limit = -expiry, count
             elif expiry > now:
-                windows.setdefault(seconds, {})[expiry] = count
+                if seconds not in windows:
+                    windows[seconds] = _Window(limit)
+                windows[seconds].buckets[expiry] = count
         return windows
 
 
-def _used(windows: _Windows, seconds: float) -> int:
-    return sum(sum(windows.get(each, {}).values()) for each in {_SHARED, seconds})
+def _own_window(windows: _Windows, seconds: float) -> float:
+    """Return the window in which a call stores its units. Near lengths share one, which keeps the row short."""
+    if seconds in windows:
+        return seconds
+    return next((each for each in windows if math.isclose(each, seconds, rel_tol=1 / _BUCKETS)), seconds)
+
+
+def _used(windows: _Windows, own: float, limit: int) -> int:
+    """Return the units that count against a call of the window `own`."""
+    used = 0
+    for seconds, window in windows.items():
+        # With a factor of two, a window that ends at a fixed time sees all calls of its last `seconds`.
+        is_same_limit = own / 2 < seconds < own * 2 or 0 < limit == window.limit
+        if seconds in (own, _SHARED) or (is_same_limit and has_strict_guarantees()):
+            used += sum(window.buckets.values())
+    return used
 
 
 def _row_of(windows: _Windows) -> list[tuple[float, int]]:
     row: list[tuple[float, int]] = []
     for seconds in sorted(windows):
         if seconds != _SHARED:
-            row.append((-seconds, 0))
-        row += sorted(windows[seconds].items())
+            row.append((-seconds, windows[seconds].limit))
+        row += sorted(windows[seconds].buckets.items())
     return row

@@ -121,7 +121,7 @@ def test_rate_limit_holds_if_its_seconds_vary(cluster: Cluster, limit: int) -> N
         with suppress(RateExceeded):
             Limits(cluster[0]).take(f"limit {limit}", limit=limit, seconds=until_midnight)
             passed += 1
-    assert limit <= passed <= limit + 7
+    assert passed == limit
 
 
 @pytest.mark.parametrize(

@@ -66,7 +66,7 @@ def fill(host: Any, user: str) -> None:
     """Store a team, a dead letter and two windows of this user, through a node or a worker."""
     Teams(host).form(user, NAMES)
     for count, seconds in ((2, YEAR), (3, 2 * YEAR)):
-        Messages(host).take(user, count, limit=3, seconds=seconds)
+        Messages(host).take(user, count, limit=count + 1, seconds=seconds)
     retries = Retries(host)
     retries.schedule(user, max_attempts=1)
     delivery = retries.take(lifetime=YEAR)
