@@ -9,7 +9,8 @@ All `Table`s of an object share four stored tables, in which each has a prefix: 
     facts     prefix                     the table's `rows._Counts`
               ".catalog"                 the `catalog.Catalog`
               ".defaults " + prefix + N  the `recorded_defaults` for the table's rows of version N
-              ".dropped " + N + hash     how far version N has deleted a path of its `dropped_data`
+              ".deleted " + N + hash     how far version N has deleted a path of its `dropped_data`
+              ".dropped " + N + hash     the same under the rules of release 3.0
               ".draws"                   the counter of `random_numbers`
 
 Times are milliseconds of cluster time. An expired row is hidden until a sweep removes it.

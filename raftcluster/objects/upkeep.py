@@ -56,7 +56,7 @@ class ObjectUpkeep(Background):
         members: ReadMembers,
         is_leader: Callable[[], bool],
         has_safe_defaults: Callable[[], bool],
-        has_consistent_results: Callable[[], bool],
+        has_strict_guarantees: Callable[[], bool],
     ) -> None:
         """Set up the thread without starting it. `start` does that.
 
@@ -67,7 +67,7 @@ class ObjectUpkeep(Background):
             members: Reads the cluster's members.
             is_leader: Returns whether this node is the leader.
             has_safe_defaults: Returns whether the cluster has enabled the feature `raftcluster.safe-defaults`.
-            has_consistent_results: Likewise for `raftcluster.consistent-results`.
+            has_strict_guarantees: Likewise for `raftcluster.strict-guarantees`.
         """
         super().__init__("objects", is_needed=bool(definitions))
         # Set if membership may have changed since the last step.
@@ -80,7 +80,7 @@ class ObjectUpkeep(Background):
         self._members = members
         self._is_leader = is_leader
         self._has_safe_defaults = has_safe_defaults
-        self._has_consistent_results = has_consistent_results
+        self._has_strict_guarantees = has_strict_guarantees
         # The (object, running version, path) of each entry of a `dropped=` whose data is known to be deleted.
         self._deleted: set[tuple[str, int, str]] = set()
         # Screenings by object name. A host without a log needs none.
@@ -115,7 +115,7 @@ class ObjectUpkeep(Background):
     def _sweep_all(self) -> None:
         """If this node is the leader, propose commands that remove the expired rows and the dropped data."""
         self._for_each_object(self._sweep)
-        if self._is_leader() and self._has_consistent_results():
+        if self._is_leader() and self._has_strict_guarantees():
             self._for_each_object(self._delete_dropped)
 
     def _step(self) -> float:

@@ -18,6 +18,7 @@ import raftcluster
 from raftcluster import Migration, Node, StateMachine, Tables, backup
 from raftcluster.cli.main import main
 from raftcluster.codec import Value
+from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
@@ -148,8 +149,9 @@ def test_rolling_migration_succeeds_under_load(tmp_path: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_upgraded_hosts_can_join_after_a_migration(tmp_path: Path) -> None:
+def test_upgraded_hosts_can_join_after_a_migration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log is short enough to be kept whole, and the removed rows are still being deleted."""
+    monkeypatch.setattr(Applier, "is_purging", False)  # Otherwise the leader would finish before the joins.
     with Cluster(tmp_path, 1, lambda: BEFORE) as cluster:
         count(cluster.nodes[0])
         cluster.nodes[0].propose("removed", ROWS, deadline=SECONDS)

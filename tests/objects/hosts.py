@@ -26,7 +26,7 @@ class ObjectHost(LocalHost):
             lambda consistency: members,
             lambda: True,
             has_safe_defaults=lambda: True,
-            has_consistent_results=lambda: True,
+            has_strict_guarantees=lambda: True,
         )
         self._objects.announce()
 
@@ -98,7 +98,7 @@ def reopened(host: ObjectHost, *kinds: Any) -> ObjectHost:
         lambda _: ({later.id: "mx1"}, 1),
         lambda: True,
         has_safe_defaults=lambda: True,
-        has_consistent_results=lambda: True,
+        has_strict_guarantees=lambda: True,
     )
     later._objects.check(later.tables.__getitem__)
     later._objects.announce()

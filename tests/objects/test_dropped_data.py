@@ -1,15 +1,17 @@
 """After the switch, the tables and fields in `dropped=` are gone from the stored data, and all else is kept."""
 
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
 from raftcluster import Migration, Node, Rejected
-from raftcluster.objects import Replicated, Table, command
+from raftcluster.objects import Dict, Queue, Replicated, Table, command
 from raftcluster.objects.definition import SWEEP
 from raftcluster.objects.row_format import CHANGES, EXPIRY, ROWS
 from raftcluster.objects.rows import OBJECT_SWEEP_ROWS
 from raftcluster.testing import Cluster
+from tests.support.features import older_version
 from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -113,3 +115,86 @@ def test_upgrade_function_that_needs_a_deleted_field_is_refused_before_the_switc
         with pytest.raises(Rejected, match=r"users\.logins\.password"):
             cluster.start(0, Migration(old=Users2(), new=Regretful()))
         assert Users2(cluster.start(0, Users2())).users[0].password == "kept"
+
+
+def with_upper_name(old: Login) -> Login2:
+    if old.name == "broken":
+        raise ValueError(old.name)
+    return Login2(old.name.upper())
+
+
+class Logins(Dict[str, Login], name="users"): ...
+
+
+class Logins2(Dict[str, Login2], name="users", version=2, upgrade={1: with_upper_name}, dropped=["items.password"]): ...
+
+
+def test_converted_rows_lose_the_field_and_keep_their_expiry_unless_the_function_raises() -> None:
+    with Cluster(1, Logins(), mail=False, replay=False) as cluster:
+        logins = Logins(cluster[0])
+        logins.set("a", Login("broken", "secret"))
+        with logins.table.watch():
+            logins.set("b", Login("ben", "secret"), ttl=3600)
+        cluster.stop(0)
+        node = cluster.start(0, Migration(old=Logins(), new=Logins2()))
+        eventually(lambda: secrets(node) == 1)
+        assert Logins2(node)["b"] == Login2("BEN")
+        with Logins2(node).table.watch(since=0) as changes:
+            assert next(changes).value == Login2("BEN")
+        cluster.advance(3601)
+        assert list(Logins2(node).keys()) == ["a"]
+
+
+def test_field_that_3_0_has_left_is_deleted_once_the_last_member_is_upgraded() -> None:
+    with older_version("raftcluster.strict-guarantees"):
+        cluster = Cluster(2, Logins(), mail=False, replay=False)
+        Logins(cluster[0]).set("b", Login("ben", "secret"))
+        for number in range(2):
+            cluster.stop(number)
+            cluster.start(number, Migration(old=Logins(), new=Logins2()))
+    with cluster:
+        eventually(lambda: cluster[0].schemas()["users"] == 2)
+        cluster.stop(0)
+        cluster.start(0)
+        while cluster[0].propose("users", [SWEEP, "items.password"]):  # As a leader of 3.0 does.
+            pass
+        assert secrets(cluster[0]) == secrets(cluster[1]) == 1
+        cluster.stop(1)
+        cluster.start(1)
+        eventually(lambda: secrets(cluster[0]) == secrets(cluster[1]) == 0)
+        assert Logins2(cluster[1])["b"] == Login2("BEN")
+
+
+type Tree = tuple[Login, list[Tree]]
+type Tree2 = tuple[Login2, list[Tree2]]
+
+
+class Trees(Queue[Tree], name="users"): ...
+
+
+class Trees2(Queue[Tree2], name="users", version=2, dropped=["items.password"]): ...
+
+
+def test_field_is_deleted_at_every_depth_of_a_recursive_type() -> None:
+    with Cluster(1, Trees(), mail=False, replay=False) as cluster:
+        Trees(cluster[0]).put((Login("ann", "secret"), [(Login("ben", "secret"), [])]))
+        cluster.stop(0)
+        node = cluster.start(0, Migration(old=Trees(), new=Trees2()))
+        eventually(lambda: secrets(node) == 0)
+        assert Trees2(node).take().item == (Login2("ann"), [(Login2("ben"), [])])
+
+
+def test_idle_cluster_deletes_the_rows_of_a_removed_object(tmp_path: Path) -> None:
+    def is_in_backup() -> bool:
+        path = tmp_path / "backup"
+        path.unlink(missing_ok=True)
+        cluster[0].backup(path)
+        return b"hunter2" in path.read_bytes()
+
+    with Cluster(1, Logins(), mail=False, replay=False) as cluster:
+        with Logins(cluster[0]).table.watch():
+            Logins(cluster[0]).update({str(number): Login("ann", "hunter2") for number in range(COUNT)})
+        assert is_in_backup()
+        cluster.stop(0)
+        cluster.start(0, Migration(old=Logins()))
+        eventually(lambda: not is_in_backup())

@@ -73,7 +73,7 @@ class LocalNode:
             lambda _: ({}, 0),
             lambda: True,
             has_safe_defaults=lambda: True,
-            has_consistent_results=lambda: True,
+            has_strict_guarantees=lambda: True,
         )
         self.quarantine = make_quarantine(self.host)
         self.members = make_members(self.host)
