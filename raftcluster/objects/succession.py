@@ -58,8 +58,8 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
         running: The version that runs now. Earlier ones are not checked.
 
     Raises:
-        Rejected: A version cannot read the stored data, would drop data without declaring it, or would find
-            the data of a dropped table or field again.
+        Rejected: A version cannot read the stored data, would drop data without declaring it or after a skipped
+            release, or would find the data of a dropped table or field again.
     """
     remaining = [each for version, each in sorted(versions.items()) if version >= running]
     for position in range(min(1, len(remaining) - 1), len(remaining)):
@@ -77,6 +77,7 @@ def _check_version(new: Definition, predecessors: Sequence[Definition], node: st
     earlier = {version: signatures for version, signatures in known.items() if version < new.version}
     if not earlier:
         return
+    _check_skipped_release(new, predecessors, earlier, tables)
     if predecessors:  # What is empty now may have rows when the new class takes over.
         _check_chain(predecessors, new)
         earlier |= {each.version: each.signatures for each in predecessors[1:]}
@@ -95,6 +96,39 @@ def _check_version(new: Definition, predecessors: Sequence[Definition], node: st
                 remedy = "give the new field the type Annotated[..., StoredAs(...)] with an unused name"
                 remedy += ", or remove it from the type that upgrade= takes"
                 raise _reused(new, f"the field {path}", path, remedy)
+
+
+def _check_skipped_release(
+    new: Definition, predecessors: Sequence[Definition], earlier: Mapping[int, Signatures], tables: ReadTables
+) -> None:
+    """Raise `Rejected` if `new` drops stored data, and the cluster has not run the release before it.
+
+    That release may have copied the data in commands, which its types do not show.
+    """
+    last_version = max(earlier)
+    if predecessors:
+        version, signatures = predecessors[-1].version, predecessors[-1].signatures
+    else:  # A single host needs no migration, so only the numbers show a gap.
+        version, signatures = new.version - 1, earlier[last_version]
+    old_tables = _table_signatures(signatures)
+    # A release can also add a table without raising the version.
+    added = (old_tables.keys() & _by_stored_name(new).keys()) - earlier[last_version].keys()
+    if len(predecessors) <= 1 and version == last_version and not added:
+        return
+    stored_names = {table.label: table.name for table in new.tables.values()}
+    for path in new.dropped:
+        label, *fields = path.split(".")
+        name = stored_names.get(label, label) if fields else label
+        if name not in old_tables or not any(_versions_of_rows(tables, name)):
+            continue
+        _, value = table_types(old_tables[name])
+        if not fields or tuple(fields) in field_paths(value):
+            release = f"the last release with version {version}"
+            text = f"version {new.version} of {new.name} drops {path}, and this cluster has not run {release}"
+            remedy = "first run that release on all hosts, and take its upgrade steps"
+            if not predecessors:
+                remedy += f"; if there is none, use a Migration from version {last_version}"
+            raise Rejected(f"{text}, which may have to copy that data", subject=path, remedy=remedy)
 
 
 def _check_chain(predecessors: Sequence[Definition], new: Definition) -> None:
@@ -180,7 +214,7 @@ def _misreadings(new: Definition, name: str, signature: str, version: int) -> li
     if not _can_read_keys(key, table):
         text = f"the keys of {new.name}.{name} are {key} in version {version}, and would be {table.key.text}"
         remedy = (
-            "keep the type of the keys, and copy the rows to a new table or object in commands; or start with an "
+            "keep the type of the keys, and copy the rows to a new table in commands; or start with an "
             f'empty table: declare it with stored_as="{name}{new.version}", and give the class dropped=["{name}"]'
         )
         errors.append(Rejected(text, subject=name, remedy=remedy))
