@@ -31,7 +31,7 @@ CLASSES: dict[type[RaftclusterError] | None, str] = {
     Rejected: """Rejected AlreadyDelivered BlobMissing ClaimLost CyclicValue Declined FellBehind Forgotten Forked
         InvalidValue LeaseHeld NodeLocal NoSuchKey NoSuchRecipient QueueFull RateExceeded RevisionMismatch
         Tampered UnknownMessage Unsendable ValueTooLarge""",
-    Unavailable: "Unavailable Claimed LogUnreadable MessageLost NotRunning OutdatedNode SshFailed TryAgain",
+    Unavailable: "Unavailable Claimed LogUnreadable MessageLost _OnItsWay NotRunning OutdatedNode SshFailed TryAgain",
     Refusal: """Refusal AddressInUse BackupDamaged BackupForeign BadHost ChecksFailed CorruptData DataVersion
         DeliveryDeferred DeliveryFailed Excluded FrameError HungUp LinkRefused MissingPrivilege MixedRealms OtherCluster
         QuarantineFull Refused Removed StorageFailed StorageFull StorageRefusal TooManyContainers _HasSurrogates""",

@@ -286,7 +286,7 @@ def test_successor_of_a_removed_member_holds_mail_at_once(three):
 
 
 def test_member_holds_mail_again_after_its_removal_was_refused(three, monkeypatch):
-    def fail(stream, size):
+    def fail(stream, size, on_chunk=None):
         raise raftcluster.Unavailable("the line is bad")
 
     monkeypatch.setattr(copies, "_receive", fail)

@@ -64,7 +64,7 @@ MODULES = (
 LISTS_OF_NAMES = {"COMMANDS", "ACTIONS", "KINDS", "EFFECTS", "NAMES", "_VALIDATED", "_TYPES"}
 """Collections that grow with the names."""
 ON_STREAMS = {
-    "stream kind quarantine-copy": "It does not announce the kind, and so is polled on the kind `quarantine`.",
+    "stream kind quarantine-confirmed-copy": "It does not announce the kind, and so gets the kind `quarantine-copy`.",
     "stream field compares": "A joiner ignores it in the opening.",
     "stream field compare": "It is not sent to a member whose opening lacks `compares`.",
 }
@@ -119,7 +119,8 @@ def names() -> dict[str, str]:
     for message, fields in messages._KNOWN.items():
         required = messages._REQUIRED[message]
         found[f"message {message}"] = " ".join(f if f in required else f"[{f}]" for f in sorted({*fields} - {"type"}))
-    add("stream kind", (*handshake.KINDS, cluster_logs.STREAM, copies.STREAM, second_copy.COPY_STREAM, recent.STREAM))
+    add("stream kind", (*handshake.KINDS, cluster_logs.STREAM, copies.STREAM, recent.STREAM))
+    add("stream kind", (second_copy.COPY_STREAM, second_copy.UNCONFIRMED_STREAM))
     for path, source in checkout.sources("raftcluster").items():
         add(
             "stream field",

@@ -24,7 +24,7 @@ from raftcluster.mail.quarantine.attachment import Attachment, Deliver, OpenMess
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.ids import make_id, parse_id
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage
-from raftcluster.mail.quarantine.messages import to_reason
+from raftcluster.mail.quarantine.messages import to_text
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.release import Releaser
 from raftcluster.mail.quarantine.results import SearchPage
@@ -108,7 +108,7 @@ class QuarantineBackend:
     ) -> str:
         """Seal the record of a message and commit it, as `Quarantine.capture` does. Return its id."""
         message_id = await steps.call(self.new_id) if id is None else id
-        reason = to_reason(reason)
+        reason = to_text(reason)
         about = (digest, size, reference, reason, _stored_lifetime(lifetime), self.host.name)
         content = Content(parse_id(message_id), envelope.values(), *about)
         check_utf8(reference=reference)

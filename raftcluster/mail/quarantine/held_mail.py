@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster import codec
-from raftcluster.errors import TryAgain
+from raftcluster.errors import OutcomeUnknown, Refusal, TryAgain
 from raftcluster.extension import NodeContext
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.timing.time_jumps import DAY_MS, unconfirmed_ms
@@ -55,8 +55,6 @@ from raftcluster.transport.ports import Address
 QUARANTINE_CAPTURE_SECONDS: Final = 10.0
 """Timeout for a capture. Long enough to outlast an election, because Postfix would only retry after five minutes."""
 _REMOVAL_POLL_SECONDS: Final = 0.25
-_SLOW_LINK_BYTES_PER_SECOND: Final = 256 * 1024
-"""The slowest copy to a second host that LMTP waits for. The largest message then stays within Postfix's 600 s."""
 
 
 KEY: Final = b"raftcluster serve --quarantine: no secret"
@@ -112,8 +110,8 @@ class HeldMail:
         open_unbuffered = partial(self.store.open, buffering=0)  # A search reads from each file only once.
         self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), open_unbuffered)
         quarantine.index = self.index
-        self.receiver = LmtpReceiver(listen, self._hold_from_lmtp, self.probe, folder)
-        self.uploads = Uploads(folder, self.receiver.job)
+        self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
+        self.uploads = Uploads(folder, self.receiver.job, self.second_copy.advanced_at)
         self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
         """The background threads.
 
@@ -152,6 +150,8 @@ class HeldMail:
         `client` is what a program says about the SMTP client. It is None for LMTP, where the topmost `Received` field
         names the client, because Postfix has written it. In any other message, the sender may have.
 
+        The `deadline` starts again whenever the copy to a second host advances.
+
         Raises the errors of `MessageStore.put`, `Quarantine.capture` and `SecondCopy.make`.
         """
         end = time.monotonic() + deadline
@@ -160,7 +160,7 @@ class HeldMail:
             if self._handover.postpones() and self._handover.is_node_ending():
                 raise TryAgain("this host is leaving its cluster", subject=self._host.name, remedy="try again later")
             try:
-                return self._hold(envelope, message, reason, client, end)
+                return self._hold(envelope, message, reason, client, end, deadline)
             except TryAgain as error:
                 # A host that is about to be removed may hold nothing. Once that is decided, its next node takes over.
                 is_paused = error.subject == self._host.name and self._handover.survives_removal
@@ -168,12 +168,15 @@ class HeldMail:
                     raise
             time.sleep(_REMOVAL_POLL_SECONDS)
 
-    def _hold_from_lmtp(self, envelope: Envelope, message: bytearray) -> str:
-        """Hold a message for Postfix, which cannot choose a deadline, and would only retry after five minutes."""
-        deadline = limits.QUARANTINE_HOLD_SECONDS + len(message) / _SLOW_LINK_BYTES_PER_SECOND
-        return self.hold(envelope, message, deadline=deadline)
-
-    def _hold(self, envelope: Envelope, message: bytes | bytearray, reason: str, client: str | None, end: float) -> str:
+    def _hold(
+        self,
+        envelope: Envelope,
+        message: bytes | bytearray,
+        reason: str,
+        client: str | None,
+        end: float,
+        deadline: float,
+    ) -> str:
         digest = hashlib.sha256(message).digest()
         headers = read_headers(bytes(message[:QUARANTINE_HEADER_BYTES]), "subject", "message-id", "received")
         first = {name.lower(): value for name, value in reversed(headers)}
@@ -189,8 +192,11 @@ class HeldMail:
                 self._quarantine.capture(
                     envelope, digest, len(message), held_id, recorded, lifetime, held_id, _step_seconds(end)
                 )
-        self.second_copy.make(NewMessage(held_id, digest, message, is_retry), end)
-        self.unacknowledged.acknowledge(held_id)
+        self.second_copy.make(NewMessage(held_id, digest, message, is_retry), end, deadline)
+        try:
+            self.unacknowledged.acknowledge(held_id)
+        except Refusal as error:  # The record is committed, so the caller must not hear that nothing was applied.
+            raise OutcomeUnknown(error.message, subject=error.subject, remedy=error.remedy) from error
         self._report(held_id, envelope, first, client)
         return held_id
 

@@ -55,14 +55,14 @@ class QuarantineInterface(ABC):
             malware: Whether a release must be confirmed with `malware=True`. This adds the field
                 `X-Virus-Status: Infected` to the header, unless a filter has already flagged the message as malware.
             client: The IP address of the SMTP client, for the mail log.
-            deadline: The timeout in seconds.
+            deadline: The timeout in seconds. It starts again whenever the copy to the second host advances.
 
         Returns:
             The id of the message.
 
         Raises:
             QuarantineFull: The quarantine is full. Answer the SMTP client with 451, so that it keeps the message.
-            OutcomeUnknown: No second host had the message at the deadline, or when this one stopped. Answer with 451.
+            OutcomeUnknown: The message may be held, but perhaps on no second host. Answer with 451.
             Refusal: The node stores no messages.
             Rejected: The envelope has no recipient, or an argument is invalid.
         """

@@ -25,7 +25,7 @@ These record why a message is held or discarded, why the settings were changed, 
 QUARANTINE_CLAIM_SECONDS: Final = 120.0
 """Default duration of a claim for one delivery. If the node crashes, other nodes must wait until the claim expires."""
 QUARANTINE_HOLD_SECONDS: Final = 30.0
-"""Default timeout of `Quarantine.hold`. It outlasts an election, a restart, or the largest message's copy on a LAN."""
+"""Default timeout of `Quarantine.hold`. It outlasts an election or a restart."""
 QUARANTINE_COPY_SECONDS: Final = 30.0
 """How long a new message may remain uncopied between hosts before an alarm is raised."""
 

@@ -27,6 +27,7 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.reporting.loggers import get_logger, queue_foreign_loggers
 from raftcluster.internal.system import forks
 from raftcluster.internal.throttling.quiet_log import QuietLog
+from raftcluster.internal.waiting.call_progress import reporting_progress
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.incoming import BUSY, DataDecoder, Hold, IncomingMessage, Intake
@@ -142,7 +143,10 @@ class LmtpConnection(LMTP):
                 with self._intake.message() as message:
                     await self.push("354 End data with <CR><LF>.<CR><LF>")
                     await self._read(message)
+                    assert self._timeout_handle is not None
+                    self._timeout_handle.cancel()  # It is meant for an idle client, but the client now waits for us.
                     reply = await self._store(message)
+                    self._reset_timeout()
             finally:
                 self.has_message = False
             self._set_post_data_state()  # type: ignore[no-untyped-call]
@@ -175,7 +179,7 @@ class LmtpConnection(LMTP):
             return await self.handle_exception(error)
 
     def _load_and_hold(self, message: IncomingMessage) -> str:
-        with self._job.step(), message.content() as content:
+        with self._job.step(), reporting_progress(self._job.note_progress), message.content() as content:
             return self._hold(self.held, content)
 
     def _answer(self, command: Callable[[str, dict[str, str]], str], word: str, arg: str | None, status: str) -> str:

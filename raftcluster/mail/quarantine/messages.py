@@ -9,18 +9,18 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.machines.machine_parts import check_text
 from raftcluster.internal.utf8 import truncate
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.rules import check_envelope
 from raftcluster.mail.quarantine.verdict import read_verdict
+from raftcluster.mail.text import cut
 
 _CRLF: Final = b"\r\n"
 _MALWARE_FIELD: Final = b"X-Virus-Status: Infected\r\n"
 
 
-def check_arguments(envelope: object, message: object, reason: str, client: object) -> None:
+def check_arguments(envelope: object, message: object) -> None:
     """Raise `Rejected` unless the message can be held. This comes first, so that no file is written in vain."""
     if not isinstance(envelope, Envelope):
         raise invalid("envelope", envelope, "give a raftcluster.Envelope")
@@ -29,14 +29,14 @@ def check_arguments(envelope: object, message: object, reason: str, client: obje
         # The error does not quote the message, which is confidential.
         raise Rejected(f"a message is bytes, not {type(message).__name__}", subject="message", remedy="give its bytes")
     check_message_size(len(message))
-    if not isinstance(client, str):
-        raise invalid("client", client, "give the IP address as a string")
-    check_text("reason", reason, limits.QUARANTINE_REASON_BYTES)
 
 
-def to_reason(reason: str) -> str:
-    """Return a caller's reason in a form that a record accepts, because a remark must not fail the work."""
-    return truncate(reason, limits.QUARANTINE_REASON_BYTES) if type(reason) is str else reason
+def to_text(remark: object) -> str:
+    """Return any value that is only for people to read, such as a reason, as text that a record or a log accepts.
+
+    A remark must not fail the work, because the caller of `hold` answers `Rejected` by bouncing the mail.
+    """
+    return truncate(remark if type(remark) is str else cut(remark), limits.QUARANTINE_REASON_BYTES)
 
 
 def check_message_size(size: int) -> None:

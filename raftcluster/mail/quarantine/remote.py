@@ -9,7 +9,6 @@ __lazy_modules__ = [
     "raftcluster.mail.quarantine.sending",
 ]
 
-import time
 from collections.abc import Iterator
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -79,13 +78,11 @@ def _held(
 ) -> str | None:
     """Hold `message`, or the `size` bytes of `upload`, and return its id. Return None if the upload is gone."""
     check_deadline(deadline)
-    end = time.monotonic() + deadline
     with nullcontext(message) if upload is None else _uploads(extension).take(upload, size, deadline) as whole:
         if whole is None:
             return None
-        left = max(end - time.monotonic(), 0.001)
         return extension.quarantine.hold(
-            Envelope.of(envelope), whole, reason=reason, malware=malware, client=client, deadline=left
+            Envelope.of(envelope), whole, reason=reason, malware=malware, client=client, deadline=deadline
         )
 
 
@@ -130,7 +127,7 @@ def _search_forward(
 
 
 CALLS.add(SocketCall("quarantine.upload", api=_uploaded, run=_uploaded))
-CALLS.add(SocketCall("quarantine.hold", api=QuarantineInterface.hold, run=_held))
+CALLS.add(SocketCall("quarantine.hold", api=QuarantineInterface.hold, run=_held, is_idempotent_change=True))
 
 
 class RemoteQuarantine(ApiPart):

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from typing import Final
 
-from raftcluster.calls.node_client import NodeClient
+from raftcluster.calls.node_client import NodeClient, wait_for_result
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
-from raftcluster.errors import Unavailable
+from raftcluster.errors import OutcomeUnknown, Refusal, Unavailable
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.limits import KIB
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.messages import check_arguments, to_reason
+from raftcluster.mail.quarantine.messages import check_arguments, to_text
 
 PART_BYTES: Final = 256 * KIB
 """Size of a part. A message up to this size is sent in the call itself."""
@@ -29,23 +30,37 @@ def send_to_hold(
     deadline: float,
 ) -> str:
     """Have the node hold a message, and return its id. See `Quarantine.hold`."""
-    reason = to_reason(reason)
-    check_arguments(envelope, message, reason, client)
+    check_arguments(envelope, message)
     check_deadline(deadline)
-    about: dict[str, Value] = {"envelope": envelope.values(), "reason": reason, "malware": bool(malware)}
-    if client:
-        about["client"] = client
+
+    def hold(**content: Value) -> Value:
+        about = {"reason": to_text(reason), "malware": bool(malware), "client": to_text(client), "deadline": deadline}
+        outgoing = node.outgoing("quarantine.hold", {"envelope": envelope.values(), **about, **content}, None)
+        # The node says when the copy to a second host advances, and the deadline then starts again.
+        return wait_for_result(node, outgoing._replace(max_seconds=math.inf))
+
     if len(message) <= PART_BYTES:
-        return str(node.call("quarantine.hold", message=bytes(message), deadline=deadline, **about))
+        return str(hold(message=bytes(message)))
+    if message_id := hold(upload=_upload(node, message, deadline), size=len(message)):
+        return str(message_id)
+    # The node has restarted, and may have held the message before. It then returns the same id.
     end = time.monotonic() + deadline
+    try:
+        while not message_id:
+            message_id = hold(upload=_upload(node, message, end - time.monotonic()), size=len(message))
+    except (Unavailable, Refusal) as error:
+        raise OutcomeUnknown(error.message, subject=error.subject, remedy=error.remedy) from error
+    return str(message_id)
+
+
+def _upload(node: NodeClient, message: bytes | bytearray, seconds: float) -> bytes:
+    """Send a message to the node in parts, and return the name of the upload."""
+    end = time.monotonic() + seconds
     name = os.urandom(16)
     offset = 0
-    while (left := end - time.monotonic()) > 0:
-        if offset < len(message):
-            part = bytes(message[offset : offset + PART_BYTES])
-            offset = Preparation(node, left).read("quarantine.upload", name=name, offset=offset, part=part)
-        elif message_id := node.call("quarantine.hold", upload=name, size=len(message), deadline=left, **about):
-            return str(message_id)
-        else:  # The node has restarted. If it had held the message before, it will return the same id.
-            offset = 0
-    raise Unavailable("timed out sending the message to the node", subject="deadline", remedy="try again")
+    while offset < len(message):
+        if (left := end - time.monotonic()) <= 0:
+            raise Unavailable("timed out sending the message to the node", subject="deadline", remedy="try again")
+        part = bytes(message[offset : offset + PART_BYTES])
+        offset = Preparation(node, left).read("quarantine.upload", name=name, offset=offset, part=part)
+    return name

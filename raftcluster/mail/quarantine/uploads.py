@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Final
 from raftcluster.errors import Unavailable
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.waiting.call_progress import REPORT_SECONDS, note_progress
 from raftcluster.mail.quarantine.incoming import QUARANTINE_LOADED_BYTES, IncomingMessage, Intake
 from raftcluster.mail.quarantine.messages import check_message_size
 from raftcluster.storage.directory import refusals
@@ -24,7 +25,7 @@ UPLOAD_IDLE_SECONDS: Final = 30.0
 """How long an upload keeps its room after its last part. Its worker may have died."""
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class _Upload:
     message: IncomingMessage
     room: ExitStack
@@ -35,16 +36,20 @@ class _Upload:
 class Uploads:
     """The messages that are arriving from workers, with the same limits as those that arrive by LMTP. Thread-safe."""
 
-    def __init__(self, folder: Path, job: Job) -> None:
-        """Spool the messages to `folder`. A disk error there counts as a failure of `job`."""
+    def __init__(self, folder: Path, job: Job, advanced_at: Callable[[], float]) -> None:
+        """Spool the messages to `folder`. A disk error there counts as a failure of `job`.
+
+        `advanced_at` returns the monotonic time at which the copy of any message to a second host last advanced.
+        """
+        self._advanced_at = advanced_at
         self._intake = Intake(folder, job)
         self._uploads: dict[bytes, _Upload] = {}
         self._lock = threading.Lock()
-        # Guards `_loaded_bytes`, and is notified when they drop.
+        # Guards `_loaded_bytes` and `_waiting`, and is notified when either shrinks.
         self._unloaded = threading.Condition()
         self._loaded_bytes = 0
-        # Held while a message waits for memory, so that small ones cannot starve a large one.
-        self._turn = threading.Lock()
+        # The uploads that wait for memory, in order of arrival, so that small ones cannot starve a large one.
+        self._waiting: list[_Upload] = []
 
     def add(self, name: bytes, offset: int, part: bytes) -> int:
         """Append `part` if the upload has `offset` bytes so far, and return the number of bytes that it then has.
@@ -71,7 +76,7 @@ class Uploads:
     def take(self, name: bytes, size: int, seconds: float) -> Iterator[bytearray | None]:
         """End an upload and yield its message, or None unless it has `size` bytes.
 
-        Raises `Unavailable` if other messages take more than `seconds`, and storage errors.
+        Raises `Unavailable` if the messages before it do not advance for `seconds`, and storage errors.
         """
         with self._lock:
             upload = self._uploads.pop(name, None) if type(name) is bytes else None
@@ -81,7 +86,7 @@ class Uploads:
             if upload is None or upload.message.size != size:
                 yield None
                 return
-            if not self._reserve_memory(size, max(0.0, min(seconds, threading.TIMEOUT_MAX))):
+            if not self._reserve_memory(upload, seconds):
                 raise _busy("timed out waiting for other large messages to be stored")
             stack.callback(self._release_memory, size)
             with refusals(self._intake.folder):
@@ -94,28 +99,33 @@ class Uploads:
             while self._uploads:
                 self._uploads.popitem()[1].room.close()
 
-    def _reserve_memory(self, size: int, seconds: float) -> bool:
-        """Wait until a message fits in the memory budget or is the only one. Return False after `seconds`."""
+    def _reserve_memory(self, upload: _Upload, seconds: float) -> bool:
+        """Wait until a message fits in the memory budget or is alone. Return False after `seconds` of silence."""
 
         def fits() -> bool:
-            return not self._loaded_bytes or self._loaded_bytes + size <= QUARANTINE_LOADED_BYTES
+            has_room = not self._loaded_bytes or self._loaded_bytes + upload.message.size <= QUARANTINE_LOADED_BYTES
+            return has_room and self._waiting[0] is upload
 
-        end = time.monotonic() + seconds
-        if not self._turn.acquire(timeout=seconds):
-            return False
-        try:
-            with self._unloaded:
-                if not self._unloaded.wait_for(fits, end - time.monotonic()):
-                    return False
-                self._loaded_bytes += size
+        since = time.monotonic()
+        with self._unloaded:
+            self._waiting.append(upload)
+            try:
+                while not self._unloaded.wait_for(fits, min(REPORT_SECONDS, since + seconds - time.monotonic())):
+                    if (advanced_at := self._advanced_at()) > since:
+                        since = advanced_at
+                        note_progress()
+                    elif time.monotonic() >= since + seconds:
+                        return False
+                self._loaded_bytes += upload.message.size
                 return True
-        finally:
-            self._turn.release()
+            finally:
+                self._waiting.remove(upload)
+                self._unloaded.notify_all()
 
     def _release_memory(self, size: int) -> None:
         with self._unloaded:
             self._loaded_bytes -= size
-            self._unloaded.notify()
+            self._unloaded.notify_all()
 
     def _begin(self, name: bytes, now: float) -> _Upload:
         if self._intake.is_busy():

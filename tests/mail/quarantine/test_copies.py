@@ -82,7 +82,7 @@ def fail_transfers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Make every transfer of a message fail. The returned list grows with each attempt."""
     attempts: list[int] = []
 
-    def fail(stream: object, size: int) -> None:
+    def fail(stream: object, size: int, on_chunk: object = None) -> None:
         attempts.append(size)
         raise Unavailable("the line is bad")
 

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import io
+import ipaddress
 import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster import Envelope, Worker
-from raftcluster.errors import Refusal, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Refusal, Rejected, StorageFull, Unavailable
 from raftcluster.mail.quarantine import incoming, limits, sending, uploads
 from raftcluster.mail.quarantine.delivery import BARE
 from raftcluster.mail.quarantine.held_mail import HELO
 from raftcluster.mail.quarantine.messages import to_stored
+from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.testing import Cluster
 from tests.mail.quarantine.single_host import MESSAGE
-from tests.support.helpers import eventually
+from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.quarantine_nodes import HOLDING, file_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -127,7 +131,6 @@ def test_invalid_call_is_rejected_and_leaves_no_file(host, worker, monkeypatch):
             (("a@example.net", MESSAGE), {}),
             ((envelope(), MESSAGE.decode()), {}),
             ((envelope(), LARGE), {}),
-            ((envelope(), MESSAGE), {"reason": None}),
             ((envelope(), MESSAGE), {"deadline": "soon"}),
         ]:
             with pytest.raises(Rejected):
@@ -140,6 +143,50 @@ def test_reason_never_fails_a_hold(host, worker, reason):
     for number, handle in enumerate((host.node, worker)):
         held = handle.quarantine.hold(envelope(), MESSAGE + b"%d" % number, reason=reason)
         assert handle.quarantine.describe(held).why.startswith("score ")
+
+
+@pytest.mark.parametrize(
+    ("value", "text"), [(None, ""), (ipaddress.ip_address("192.0.2.7"), "192.0.2.7"), (b"192.0.2.7", "192.0.2.7")]
+)
+def test_value_that_is_only_for_people_never_fails_a_hold(host, worker, value, text):
+    for number, handle in enumerate((host.node, worker)):
+        held = handle.quarantine.hold(envelope(), MESSAGE + b"%d" % number, reason=value, client=value)
+        assert handle.quarantine.describe(held).why == text
+    host.node.maillog.flush()
+    assert {each.client for each in host.node.maillog.read() if each.action == "Held"} == {text}
+
+
+def test_error_after_the_commit_does_not_say_that_nothing_was_held(host, worker, monkeypatch):
+    def fail(message_id):
+        raise StorageFull("the disk is full")
+
+    monkeypatch.setattr(host.keeper.unacknowledged, "acknowledge", fail)
+    for number, handle in enumerate((host.node, worker)):
+        with pytest.raises(OutcomeUnknown, match="the disk is full"):
+            handle.quarantine.hold(envelope(), MESSAGE + b"%d" % number)
+    assert len(host.listed()) == 2
+
+
+@pytest.mark.parametrize("message", [MESSAGE, LARGE], ids=["small", "large"])
+def test_refused_retry_does_not_say_that_nothing_was_held(host, worker, tmp_path, monkeypatch, message):
+    is_held = threading.Event()
+
+    def refuse(*_):
+        raise StorageFull("the disk is full")
+
+    def lose_the_answer(*_):
+        monkeypatch.setattr(MessageStore, "put", refuse)
+        is_held.set()
+        eventually(lambda: not (tmp_path / "workers.sock").exists(), what="the node closes its socket")
+
+    monkeypatch.setattr(host.keeper.unacknowledged, "acknowledge", lose_the_answer)
+    with ThreadPoolExecutor(1) as pool:
+        holding = pool.submit(worker.quarantine.hold, envelope(), message)
+        assert is_held.wait(PATIENCE_SECONDS)
+        host.start(workers=tmp_path / "workers.sock")
+        with pytest.raises(OutcomeUnknown, match="the disk is full"):
+            holding.result(PATIENCE_SECONDS)
+    assert len(host.listed()) == 1
 
 
 def test_full_quarantine_refuses_the_message(host, worker):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -50,16 +50,16 @@ class ThrottledLink:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._allowed = threading.Semaphore(0)
         self._receive = copies._receive
-        monkeypatch.setattr(copies, "_receive", lambda stream, size: self._pass(stream, size))
+        monkeypatch.setattr(copies, "_receive", self._pass)
 
     def allow(self, messages: int) -> None:
         self._allowed.release(messages)
 
-    def _pass(self, stream: TlsStream, size: int) -> bytes:
+    def _pass(self, stream: TlsStream, size: int, on_chunk: Callable[[int], None] | None = None) -> bytes:
         is_question = size == 1
         if not is_question and not self._allowed.acquire(timeout=0.1):
             raise Unavailable("the line is too slow")
-        return self._receive(stream, size)
+        return self._receive(stream, size, on_chunk)
 
 
 def replace(hosts: Hosts, name: str, link: ThrottledLink) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import smtplib
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -99,30 +98,10 @@ def test_full_or_hung_member_is_passed_over(cluster: Cluster, hung_disks: set[Pa
         assert has_copy(healthy, hold(cluster[0], content), content)
 
 
-def test_stop_does_not_wait_for_the_long_deadline_of_a_slow_copy(
+def test_hold_is_not_acknowledged_because_its_own_node_has_ended_the_transfers(
     cluster: Cluster, hung_disks: set[Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcluster.mail.quarantine.held_mail._SLOW_LINK_BYTES_PER_SECOND", 0.001)
-    monkeypatch.setattr(limits, "QUARANTINE_HOLD_SECONDS", 0.2)
     monkeypatch.setattr(only_copies, "HAND_OVER_SECONDS", 0.0)
-    hung_disks.update(held_mail(cluster[number]).store.folder for number in (1, 2))
-    storage = held_mail(cluster[0])
-    with ThreadPoolExecutor(1) as pool, smtplib.LMTP(*storage.receiver.address, local_hostname="mx") as lmtp:
-        sending = pool.submit(lmtp.sendmail, "a@example.net", ["b@example.org"], message("on its way"))
-        eventually(lambda: any(each.silence() > 1 for each in storage.second_copy._senders_by_preference()))
-        assert not sending.done(), "the copy gets more than the usual deadline"
-        cluster.stop(0)
-        with pytest.raises(smtplib.SMTPException):  # Postfix keeps the message, and tries again.
-            sending.result(PATIENCE_SECONDS)
-
-
-@pytest.mark.parametrize("kind", [second_copy.COPY_STREAM, "unknown to 2.0"])
-def test_hold_is_not_acknowledged_because_its_own_node_has_ended_the_transfers(
-    kind: str, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
-) -> None:
-    monkeypatch.setattr(extension, "COPY_STREAM", kind)
-    monkeypatch.setattr(only_copies, "HAND_OVER_SECONDS", 0.0)
-    cluster, hung_disks = map(request.getfixturevalue, ("cluster", "hung_disks"))
     hung_disks.update(held_mail(cluster[number]).store.folder for number in (1, 2))
     senders = held_mail(cluster[0]).second_copy._senders_by_preference()
     with ThreadPoolExecutor(1) as pool:
@@ -177,34 +156,17 @@ def test_members_get_no_refused_or_damaged_message_and_delete_a_discarded_one(cl
     with closing(cluster[0]._mesh.open_stream(cluster[1].id, second_copy.COPY_STREAM)) as stream:
         for value in (["0" * 32, 100, bytes(32)], b"cut short", b""):
             stream.send(value)
+        assert stream.receive() == len(b"cut short")
         assert stream.receive() is False
     cluster[0].quarantine.discard(message_id)
     eventually(lambda: not any(os.listdir(held_mail(cluster[number]).store.folder) for number in (1, 2)))
 
 
-def test_hold_waits_until_a_member_of_2_0_has_fetched_the_message(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_member_without_confirmations_gets_the_message(
+    monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
-    monkeypatch.setattr(extension, "COPY_STREAM", "unknown")
-    monkeypatch.setattr(second_copy, "SILENCE_SECONDS", NEVER_SECONDS)
-    with Cluster(tmp_path, 2, **HOLDING) as two:
-        content = message("fetched")
-        assert file_of(two[1], hold(two[0], content)).read_bytes() == content
-
-
-def test_member_that_has_hung_does_not_delay_each_hold_of_a_quiet_host(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(extension, "COPY_STREAM", "unknown")
-    monkeypatch.setattr(copies.Copies, "_fetch", lambda self: None)
-    monkeypatch.setattr(second_copy, "HEDGE_SECONDS", 0.05)
-    monkeypatch.setattr(second_copy, "SILENCE_SECONDS", 0.1)
-    monkeypatch.setattr(limits, "QUARANTINE_COPY_SECONDS", 0.2)
-    with Cluster(tmp_path, 2, **HOLDING) as two:
-        eventually(held_mail(two[0]).copies.sources, what="a link to the other host")
-        hold(two[0], message("notices the silence"))
-        (sender,) = held_mail(two[0]).second_copy._senders_by_preference()
-        eventually(lambda: not sender.silence(), what="the end of the transfer")
-        monkeypatch.setattr(second_copy, "SILENCE_SECONDS", NEVER_SECONDS)
-        monkeypatch.setattr(limits, "QUARANTINE_COPY_SECONDS", NEVER_SECONDS)
-        assert two[0].quarantine.describe(hold(two[0], message("goes on")))
+    monkeypatch.setattr(extension, "COPY_STREAM", "unknown to 3.0")
+    cluster = request.getfixturevalue("cluster")
+    content = message("for 3.0", 20_000)
+    message_id = hold(cluster[0], content)
+    assert has_copy(cluster[1], message_id, content) or has_copy(cluster[2], message_id, content)

@@ -3,7 +3,7 @@
 A missing message starts in the group *to fetch*. It becomes *lost* if all members report that they do not have it. It
 becomes *away* if no linked member has it and some other member has no link, unless the message dates from before this
 host joined. A message that was held a moment ago is not *due* yet and is not counted, because ordinary traffic must not
-make a host unready.
+make a host unready. Nor does it become due while it is arriving, however long that takes.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ class _Pending(NamedTuple):
 
     due: float
     group: IdSet
+    is_arriving: bool = False
 
 
 class Backlog:
@@ -97,6 +98,13 @@ class Backlog:
             )
             self._promote_due()
 
+    def set_arriving(self, ids: Sequence[str], is_arriving: bool) -> None:
+        """Record whether a transfer of these messages is under way. This does not affect those that are already due."""
+        with self._lock:
+            for message_id in self._pending.keys() & ids:
+                self._pending[message_id] = self._pending[message_id]._replace(is_arriving=is_arriving)
+            self._promote_due()
+
     def mark_complete(self) -> None:
         """Record that all missing messages have now been added."""
         self._is_complete = True
@@ -146,7 +154,11 @@ class Backlog:
 
     def _promote_due(self) -> None:
         now = time.monotonic()
-        due = {message_id: pending.group for message_id, pending in self._pending.items() if pending.due <= now}
+        due = {
+            message_id: pending.group
+            for message_id, pending in self._pending.items()
+            if pending.due <= now and not pending.is_arriving
+        }
         for group in self._groups:
             group.add(message_id for message_id in due if due[message_id] is group)
         for message_id in due:

@@ -129,10 +129,14 @@ class OnlyCopies(Background):
                 self._waiting.append((now, self._held_by.pop((peer, process))))
         self._waiting.append((now, _move(self._unasked, IdSet())))
         sources = self._copies.sources()
+        being_sent = list(self._copies.being_sent())
         for since, group in self._waiting:
             self._ask_all(sources, group)
             if now - since >= limits.QUARANTINE_COPY_SECONDS:
+                on_their_way = group.among(being_sent)
+                group.remove(on_their_way)
                 _move(group, self._uncopied)
+                group.add(on_their_way)
         self._waiting = [(since, group) for since, group in self._waiting if group]
         if now >= self._next_recheck or sources != self._known_sources:
             self._ask_all(sources, self._uncopied)
