@@ -105,7 +105,7 @@ class LocalConfig:
         check_local_key(key)
         self._backend.put(key, pack_value(value))
 
-    @offered(workers=True)
+    @offered(workers=True, repeatable=False)  # A retry would be told that the key is not set.
     def delete(self, key: str) -> None:
         """Remove `key` on this node. Raises `Rejected` if it is not set."""
         check_local_key(key)

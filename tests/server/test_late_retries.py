@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 
 from raftcluster import OutcomeUnknown, Unavailable, Worker, WorkerServer, once
+from raftcluster.config.local_keys import LocalValues
 from raftcluster.consensus.ports import Bounds
 from raftcluster.errors import Removed, StorageFailed
 from raftcluster.internal.waiting.wait_queues import Outlook, WaitQueues
@@ -212,6 +213,24 @@ def test_outcome_is_unknown_if_a_response_is_lost_and_the_retry_is_rejected(host
         call.result(PATIENT)
     with pytest.raises(refusal):
         Visits(host.worker).add()
+
+
+@pytest.mark.parametrize("value", ["new", None], ids=["set", "delete"])
+def test_outcome_of_a_local_change_is_unknown_if_its_response_is_lost(host, threads, monkeypatch, value):
+    def refuse(*_):
+        raise StorageFailed("the disk has failed")
+
+    host.node.config.local.set("local/key", "old")
+    local = host.worker.config.local
+    host.lose_answers()
+    call = threads.submit(local.set, "local/key", value) if value else threads.submit(local.delete, "local/key")
+    eventually(lambda: host.node.config.local.get("local/key") == value)
+    monkeypatch.setattr(LocalValues, "put", refuse)
+    del host.server._submit
+    for connection in list(host.server._connections):
+        host.server._loop.call_soon_threadsafe(connection.close)
+    with pytest.raises(OutcomeUnknown):
+        call.result(PATIENT)
 
 
 def test_outcome_stays_unknown_if_the_retry_is_rejected():

@@ -40,6 +40,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.absence import look_up
 from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
+from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
@@ -254,7 +255,8 @@ class SharedFiles:
                 raise _no_file(name)
             return []
         made = made or self._config.transact(*reversal(found), reason=reason, author=author)
-        return [_row(each) for each in self._config.log(limit=1, before=made + 1)]
+        with committed("the rollback"):
+            return [_row(each) for each in self._config.log(limit=1, before=made + 1)]
 
     def _first_revision(self) -> int:
         """Return the revision that an earlier attempt of this call created inside `once`, or else 0."""

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.codec import Value
-from raftcluster.errors import Incomplete, OutcomeUnknown, Unavailable
+from raftcluster.errors import Incomplete, OutcomeUnknown
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.retries.commitment import NOT_APPLIED
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import exists
 from raftcluster.server.web import desk_links
@@ -76,7 +77,7 @@ def revoke(node: NodeBackend, *, author: str = "") -> dict[str, Value]:
         return {"links": 0}
     try:
         return {"links": desk_links.withdraw_all(node, author)}
-    except (Unavailable, OutcomeUnknown) as error:
+    except (*NOT_APPLIED, OutcomeUnknown) as error:
         raise Incomplete(
             f"this node's tokens are revoked, but other hosts may still accept the desk's links: {error.message}",
             subject="help desk",

@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, cast
 import pytest
 
 from raftcluster import codec, once
-from raftcluster.errors import OutcomeUnknown, Refusal, Rejected, Unavailable
+from raftcluster.errors import OutcomeUnknown, Refusal, Rejected, StorageFull, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine.alone import AloneReleases
@@ -371,6 +371,20 @@ def test_delivery_is_recorded_despite_a_brief_quorum_loss(host: LocalHost, appli
 
     application.on_delivery = no_quorum
     assert application.quarantine.release(message_id, 1).state == "delivered"
+
+
+def test_release_raises_outcome_unknown_if_the_node_fails_after_the_delivery(
+    host: LocalHost, application: MailApplication
+) -> None:
+    message_id = application.capture()
+
+    def fill_disk() -> str:
+        host.failure = StorageFull("the disk is full")
+        return "250 taken"
+
+    application.on_delivery = fill_disk
+    with pytest.raises(OutcomeUnknown, match="the mail server accepted it"):
+        application.quarantine.release(message_id, 1)
 
 
 def test_release_raises_outcome_unknown_if_the_result_is_never_committed(

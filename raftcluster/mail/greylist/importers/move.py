@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.incomplete import incomplete, report_of
+from raftcluster.internal.retries.commitment import Parts
 from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.mail.greylist.importers import postgrey, rspamd, sqlgrey, triplet_csv
 from raftcluster.mail.greylist.importers.inventory import Inventory
@@ -112,20 +113,21 @@ def move_in(
     move = _Move(greylist, found, dry_run, {"author": author, "reason": reason or f"moved in from {predecessor}"})
     before = move.settings
     now = move.stored.header()["time"]
-    if not keep_settings:
-        move.take_settings()
-    with _file_errors():
-        rows = InventoryRows(found, predecessor, move.settings, now, progress)
-    move.take_schemes(rows, now)
-    passed = Counter(HEAD.unpack_from(row)[3] for _, row in rows.triplets.rows())
-    inherited = sum(1 for _ in rows.inherited.rows())
-    allowed = Counter(
-        ClientRecord.unpack(row).is_allowed(now, move.settings.auto_allow) for _, row in rows.clients.rows()
-    )
-    description = f"{passed.total() + inherited} records of {predecessor}"
-    forgotten = 0 if dry_run else move.take_records(rows, description, progress)
-    lists = move.take_lists()
-    entries = move.take_entries()
+    with move.parts:
+        if not keep_settings:
+            move.take_settings()
+        with _file_errors():
+            rows = InventoryRows(found, predecessor, move.settings, now, progress)
+        move.take_schemes(rows, now)
+        passed = Counter(HEAD.unpack_from(row)[3] for _, row in rows.triplets.rows())
+        inherited = sum(1 for _ in rows.inherited.rows())
+        allowed = Counter(
+            ClientRecord.unpack(row).is_allowed(now, move.settings.auto_allow) for _, row in rows.clients.rows()
+        )
+        description = f"{passed.total() + inherited} records of {predecessor}"
+        forgotten = 0 if dry_run else move.take_records(rows, description, progress)
+        lists = move.take_lists()
+        entries = move.take_entries()
     if found.unnamed:
         found.notes.append(f"{found.unnamed} more rows were skipped, but are not listed.")
     lines: list[str] = []
@@ -215,6 +217,7 @@ class _Move:
         self._found = found
         self._dry_run = dry_run
         self._origin = origin
+        self.parts = Parts("the move")
         self.settings: Settings = greylist.settings()
         """The cluster's settings, including the migration's changes so far. In a dry run, those are only simulated."""
 
@@ -261,10 +264,12 @@ class _Move:
             why,
             lambda done: progress(f"{done} of {description} imported"),
         )
+        self.parts.has_begun |= any(counts.values())
         forgotten = counts["forgotten"]
         clients = rows.clients.rows()
         while batch := [list(each) for each in islice(clients, BATCH_ROWS)]:
             forgotten += _put_throttled(self.stored.put_clients, batch)[2]
+            self.parts.has_begun = True
         return forgotten
 
     def take_lists(self) -> list[dict[str, Value]]:
@@ -275,6 +280,7 @@ class _Move:
             except Rejected as error:
                 self._found.skip(str(path), error)
                 continue
+            self.parts.has_begun |= not self._dry_run
             taken.append({"file": str(path), "entries": result["taken"]})
             for each in result["skipped"]:
                 self._found.skip(f"{path} line {each['line']}: {each['text']}", each["why"])
@@ -300,6 +306,7 @@ class _Move:
         if not self._dry_run:
             for at in range(0, len(entries), BATCH_ROWS):
                 self._greylist.lists.add_all(entries[at : at + BATCH_ROWS], replace=True, **self._origin)
+                self.parts.has_begun = True
         return len(entries)
 
     def _configure(self, wanted: dict[str, Value]) -> None:
@@ -308,4 +315,5 @@ class _Move:
         settings = Settings.of({**self.settings.values(), **changes, "lab": True})
         if changes and not self._dry_run:
             self._greylist.configure(cast("dict[Any, Any]", changes), **self._origin)
+            self.parts.has_begun = True
         self.settings = settings

@@ -24,6 +24,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.internal.retries.commitment import Parts
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting import steps
@@ -40,7 +41,7 @@ from raftcluster.mail.greylist.machine.rules import (
     pack_triplet,
     to_bytes,
 )
-from raftcluster.mail.greylist.records.postfix_log import read_outgoing
+from raftcluster.mail.greylist.records.postfix_log import add_outgoing
 from raftcluster.mail.greylist.settings.known import KnownSettings
 
 log = get_queued_logger("raftcluster.greylist")
@@ -93,8 +94,12 @@ class Correspondents:
             rows = self._rows(mails, settings.privacy)
         except TypeError, ValueError, AttributeError:
             raise invalid("mails", mails, "give a list of (sender, recipient)") from None
-        batches = (rows[at : at + BATCH_ROWS] for at in range(0, len(rows), BATCH_ROWS))
-        return sum([(await steps.propose(self._host, NAME, ["merge", batch]))[0] for batch in batches])
+        stored = 0
+        with Parts("adding the correspondents") as parts:
+            for at in range(0, len(rows), BATCH_ROWS):
+                stored += (await steps.propose(self._host, NAME, ["merge", rows[at : at + BATCH_ROWS]]))[0]
+                parts.has_begun = True
+        return stored
 
     aadd = to_async(add)
 
@@ -132,7 +137,7 @@ class Correspondents:
             Rejected: The log contains outgoing mail, and the setting `correspondents` is off.
             Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. It is safe to retry.
         """
-        return sum(map(self.add, read_outgoing(postfix_log)))
+        return add_outgoing(postfix_log, self.add)
 
     aload = to_async(load)
 

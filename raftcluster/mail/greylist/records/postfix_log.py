@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from io import BufferedIOBase
 from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.retries.commitment import Parts
 
 LOG_GAP_BYTES: Final = 256 * MIB
 """Longest accepted stretch of log without a newline. Log rotation can leave a hole full of zeros."""
@@ -28,6 +29,16 @@ QUEUED_MAX: Final = 100_000
 _LINE: Final = re.compile(rb"[^\[]*?(?<!\S)(\S+ +[^\s/]+)(?:/[\w-]+)*/(\w+)\[\d+\]: (\w+): (.*)")
 _FROM: Final = re.compile(rb"from=<(.*?)>, size=")
 _SENT: Final = re.compile(rb"to=<([^>]*)>, [^(]*status=sent ")
+
+
+def add_outgoing(postfix_log: BufferedIOBase, add: Callable[[list[tuple[bytes, bytes]]], int]) -> int:
+    """Call `add` with each list of `read_outgoing`, and return the sum of its results."""
+    stored = 0
+    with Parts("learning from the log") as parts:
+        for mails in read_outgoing(postfix_log):
+            stored += add(mails)
+            parts.has_begun = stored > 0
+    return stored
 
 
 def read_outgoing(log: BufferedIOBase) -> Iterator[list[tuple[bytes, bytes]]]:

@@ -36,6 +36,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.incomplete import incomplete
+from raftcluster.internal.retries.commitment import Parts
 from raftcluster.internal.text_files import decode, not_text
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.machine.keys import pack_triplet
@@ -183,10 +184,12 @@ def _put_batches(
     batches: Iterable[list[list[Value]]], put: Put, why: list[Value] | None, on_batch: Callable[[int], None]
 ) -> dict[str, int]:
     total = [0, 0, 0]
-    for batch in batches:
-        total = [before + more for before, more in zip(total, put(batch, why), strict=True)]
-        why = None
-        on_batch(sum(total))
+    with Parts("the import") as parts:
+        for batch in batches:
+            total = [before + more for before, more in zip(total, put(batch, why), strict=True)]
+            parts.has_begun = True
+            why = None
+            on_batch(sum(total))
     return dict(zip(("joined", "expired", "forgotten"), total, strict=True))
 
 
