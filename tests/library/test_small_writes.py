@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from raftcluster import once
+from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.config.limits import CONFIG_INLINE_BYTES
 from raftcluster.config.rules import InvalidValue
 from raftcluster.internal.waiting import call_threads, steps
@@ -96,6 +97,28 @@ def test_more_writes_than_slots_all_succeed(handle):
         return await asyncio.gather(*(handle.config.aset("flood", n) for n in range(3 * steps.WRITES_AT_ONCE)))
 
     assert len(set(asyncio.run(write()))) == 3 * steps.WRITES_AT_ONCE
+
+
+def test_worker_holds_back_the_writes_that_would_only_use_up_their_deadlines_at_the_node(cluster, monkeypatch):
+    config = cluster.worker(0).config
+    unanswered = set()
+    sizes = []
+    await_ = NodeConnection.await_
+
+    async def counting(connection, outgoing):
+        unanswered.add(outgoing.id)
+        sizes.append(len(unanswered))
+        try:
+            return await await_(connection, outgoing)
+        finally:
+            unanswered.remove(outgoing.id)
+
+    async def write():
+        await asyncio.gather(*(config.aset("flood", n) for n in range(2 * steps.WRITES_AT_ONCE)))
+
+    monkeypatch.setattr(NodeConnection, "await_", counting)
+    asyncio.run(write())
+    assert max(sizes) == steps.WRITES_AT_ONCE
 
 
 def test_write_succeeds_although_another_task_blocks_the_loop_past_its_deadline(cluster, monkeypatch):
