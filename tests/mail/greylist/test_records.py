@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftcluster import codec
-from raftcluster.errors import Incomplete, InProgress, Refusal, Rejected, Unavailable
+from raftcluster.errors import Incomplete, InProgress, OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import once, request_id
 from raftcluster.mail.greylist.api import Greylist
@@ -508,7 +508,7 @@ def test_interrupted_import_can_be_retried(
         return put(rows, why)
 
     monkeypatch.setattr(backend_of(other.records), "put", breaking)
-    with pytest.raises(Unavailable):
+    with pytest.raises(OutcomeUnknown):
         other.records.load(path)
     assert len(image(there)) == 20
     left[0] = 1000
