@@ -16,8 +16,9 @@ from raftcluster.cli.destroy_plan import cluster_plan
 from raftcluster.errors import Incomplete, NotRunning, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.system.launcher import CLEARING_ADVICE, clearing_advice, this_host_command
+from raftcluster.internal.system.launcher import clearing_advice, this_host_command
 from raftcluster.lifecycle import host_teardown, teardown_watch
+from raftcluster.membership.teardown.destruction import unsigned_remedy
 
 
 @click.command(cls=Command)
@@ -91,15 +92,18 @@ def destroy(
     try:
         if dry_run:
             plan = control().teardown.plan(keep_software=keep_software)
-            output.result(plan, _carry_option(cluster_plan(plan, in_full=True), keep_software))
+            output.result(plan, cluster_plan(plan, in_full=True, keep_software=keep_software))
         elif earlier := host_teardown.finish_destruction(data_directory(), confirm):
             _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
         else:
             _destroy_cluster(confirm, every_node=every_node, keep_software=keep_software, reason=reason)
     except RaftclusterError as error:
         if isinstance(error, NotRunning):
-            error.remedy = host_teardown.remedy_without_node(data_directory(), error.remedy)
-        error.remedy = _carry_option(error.remedy, keep_software)
+            error.remedy = host_teardown.remedy_without_node(
+                data_directory(), error.remedy, keep_software=keep_software
+            )
+        elif error.code == "endorsement-needed":
+            error.remedy = unsigned_remedy(this_host_command(None, keep_software=keep_software))
         raise
 
 
@@ -107,9 +111,9 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
     directory = data_directory()
     if confirm is None:
         plan = control().teardown.plan(keep_software=keep_software)
-        progress(_carry_option(cluster_plan(plan, in_full=False), keep_software))
+        progress(cluster_plan(plan, in_full=False, keep_software=keep_software))
     name = confirmed(confirm)
-    removed_notes = _removed_hosts_notes()  # Afterward, there is no node to ask.
+    removed_notes = _removed_hosts_notes(keep_software)  # Afterward, there is no node to ask.
     try:
         event_id = control().destroy(
             name, every_node=every_node, keep_software=keep_software, reason=reason, author=author()
@@ -124,17 +128,20 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node"
         elif error.code == Unavailable.code:
-            way_out = f"if the quorum is lost for good, on each host {clearing_advice(this_host_command(directory))}"
+            command = this_host_command(directory, keep_software=keep_software)
+            way_out = f"if the quorum is lost for good, on each host {clearing_advice(command)}"
             error.remedy = "; ".join(filter(None, [error.remedy, way_out]))
         raise
-    last = teardown_watch.follow(control().teardown.progress, Path(control().path), directory, _show_progress)
+    last = teardown_watch.follow(
+        control().teardown.progress, Path(control().path), directory, _show_progress, keep_software=keep_software
+    )
     _wait_for_removal()
     _report(
         "cluster destroyed", event_id, last.get("tombstone"), keep_software, [*last.get("notes", ()), *removed_notes]
     )
 
 
-def _removed_hosts_notes() -> list[str]:
+def _removed_hosts_notes(keep_software: bool) -> list[str]:
     """Return a note that names the former members, which the destruction does not reach, if there are any."""
     try:
         rows = control().members.list(removed=True)
@@ -143,21 +150,19 @@ def _removed_hosts_notes() -> list[str]:
     removed = {row.name for row in rows} - {row.name for row in rows if row.role != "removed"}
     if not removed:
         return []
+    command = this_host_command(None, keep_software=keep_software)
     return [
         f"hosts that were removed earlier are not affected: {', '.join(sorted(removed))}",
-        f"on one that still has this cluster's data, {CLEARING_ADVICE}",
+        f"on one that still has this cluster's data, {clearing_advice(command)}",
     ]
 
 
 def _report(outcome: str, event_id: str, tombstone: str | None, keep_software: bool, notes: Sequence[str] = ()) -> None:
     missing = teardown_watch.unconfirmed_members(data_directory(), event_id)
     lines = [f"{outcome}; recorded as event {event_id}; the tombstone is in {tombstone}", *map(output.text, notes)]
-    text = _carry_option("\n".join(lines), keep_software)
-    output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, text)
+    output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, "\n".join(lines))
     if missing:
-        error = teardown_watch.unreached_error(missing, event_id)
-        error.remedy = _carry_option(error.remedy, keep_software)
-        fail(error)
+        fail(teardown_watch.unreached_error(missing, event_id, keep_software=keep_software))
 
 
 def _apply_tombstone(data: bytes, app: str | None) -> None:
@@ -184,11 +189,3 @@ def _show_progress(report: Mapping[str, Any]) -> None:
 def _wait_for_removal() -> None:
     if not teardown_watch.wait_until_removed(data_directory()):
         progress("the program is still installed: run its script `uninstall` as root")
-
-
-def _carry_option(advice: str, keep_software: bool) -> str:
-    """If the operator wants to keep the program, add that option to each `destroy --this-host` in `advice`.
-
-    The text is edited here, because much of it comes from the node, which does not know of the option.
-    """
-    return advice.replace("destroy --this-host", "destroy --this-host --keep-software") if keep_software else advice

@@ -10,9 +10,10 @@ from typing import Any
 
 from raftcluster.cli import output
 from raftcluster.lifecycle.teardown_steps import Step, describe
+from raftcluster.lifecycle.teardown_watch import unreached_steps
 
 
-def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
+def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool, keep_software: bool = False) -> str:
     """Return the steps of each node, followed by what the operator must do. A task of several hosts is listed once.
 
     With `in_full`, each task stays among the steps of its node, where scripts that read a dry run expect it.
@@ -21,7 +22,7 @@ def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
     hosts_by_task = defaultdict[str, list[str]](list)
     for row in plan:
         steps = []
-        for step in row["actions"]:
+        for step in row["actions"] if row["reached"] else unreached_steps(keep_software=keep_software):
             if in_full or (row["reached"] and step["action"] != "task"):
                 steps.append(step)
             else:

@@ -29,7 +29,7 @@ from raftcluster.errors import NotRunning, RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.limits import REMOVAL_NOTICE_DAYS
 from raftcluster.internal.records import plain
-from raftcluster.internal.system.launcher import CLEARING_ADVICE, clearing_advice
+from raftcluster.internal.system.launcher import CLEARING_ADVICE, clearing_advice, this_host_command
 
 CENSUS_SECONDS: Final = 10.0
 """How long a removal goes on counting the held messages that no remaining member has."""
@@ -195,7 +195,7 @@ def _warn_of_only_copies(name: str) -> None:
 
 def _how_to_clear(name: str, *, joins_again: bool = False) -> str:
     if joins_again:
-        return f"on {name}, {clearing_advice('raftcluster destroy --this-host --keep-software')}"
+        return f"on {name}, {clearing_advice(this_host_command(None, keep_software=True))}"
     return f"on {name}, {CLEARING_ADVICE}\nif you delete the data, add --keep-software to keep the program"
 
 

@@ -53,7 +53,6 @@ from raftcluster.calls.remote_stream import (
     listing,
 )
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError
 from raftcluster.internal.offers import OfferOptions, offer_of
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.records import Decoder, decoder
@@ -129,14 +128,9 @@ class NodeOnly:
 class CallTable:
     """The calls of one feature. See `SocketCall` and `CallFields` for the options with which a call is declared."""
 
-    def __init__(self, errors: Mapping[str, type[RaftclusterError]] | None = None, *, workers: bool = True) -> None:
-        """Create a table.
-
-        `errors` maps codes to the feature's error classes, which clients then raise. `workers` is the default of that
-        option for the calls that get a method.
-        """
+    def __init__(self, *, workers: bool = True) -> None:
+        """Create a table. `workers` is the default of that option for the calls that get a method."""
         self._workers = workers
-        self.errors = errors or {}
         self._calls: dict[str, SocketCall] = {}
 
     def __iter__(self) -> Iterator[SocketCall]:

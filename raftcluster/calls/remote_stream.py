@@ -166,7 +166,6 @@ class RemoteCursor:
                 value = self._resume(value)
                 if value is None:
                     return
-            value = self._client.error(connection, self._call.name, value)
         self._received.append((kind, value))
         self.on_item()
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NoReturn
 from weakref import WeakSet, WeakValueDictionary
 
 from raftcluster.calls.access import choose_socket
-from raftcluster.calls.node_client import KnownCalls, WorkerBacklog
+from raftcluster.calls.call import SocketCall
+from raftcluster.calls.node_client import WorkerBacklog
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import ANSWER_SECONDS
 from raftcluster.calls.remote_stream import StreamClient
@@ -134,7 +135,7 @@ class ControlClient(StreamClient):
         # The connection of all further calls, by its path. It disconnects when the last of them lets go of it.
         self._shared: WeakValueDictionary[str, NodeConnection] = WeakValueDictionary()
 
-    def know(self, *tables: KnownCalls) -> None:
+    def know(self, *tables: Iterable[SocketCall]) -> None:
         """Register the calls of `tables` with both clients."""
         super().know(*tables)
         self._lasting.know(*tables)

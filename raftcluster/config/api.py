@@ -26,7 +26,6 @@ from raftcluster.config.backend import ConfigBackend
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.machine import (
     NAME,
-    malformed,
     read_entry,
     read_history,
     read_reports,
@@ -38,7 +37,6 @@ from raftcluster.config.reconciler import Apply, ConfigCallback
 from raftcluster.config.registration import unregister_schema, version_of
 from raftcluster.config.results import ApplyReport, ConfigVersion, Difference, Proof, Schema
 from raftcluster.config.rules import (
-    KINDS,
     NODES,
     BlobMissing,
     ConfigChange,
@@ -66,8 +64,8 @@ from raftcluster.config.usable_values import Version
 from raftcluster.errors import Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_deadline, to_count, to_remark
+from raftcluster.internal.error_classes import is_empty_transaction
 from raftcluster.internal.host import Consistency
-from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.offers import offered
 from raftcluster.internal.plain_arguments import plain_arguments
 from raftcluster.internal.retries.repetitions import is_repetition
@@ -240,7 +238,7 @@ class Config:
             except Rejected as error:
                 # A large value goes missing if its last reference was removed meanwhile. Loop to upload it again.
                 if error.code != BlobMissing.code:
-                    raise by_code(error, KINDS) from error
+                    raise
 
     atransact = to_async(transact)
 
@@ -314,10 +312,7 @@ class Config:
             InvalidValue: The type is recursive, the current values do not fit it, or the same version was registered
                 with a different type.
         """
-        try:
-            return self._typed.register(prefix, model, version, deadline)
-        except Rejected as error:
-            raise by_code(error, KINDS) from error
+        return self._typed.register(prefix, model, version, deadline)
 
     aregister = to_async(register)
 
@@ -654,7 +649,7 @@ def roll_back(found: Sequence[Difference], transact: Callable[..., int], **optio
     try:
         return transact(conditions, changes, **options)
     except Rejected as error:
-        if error.message == malformed().message:
+        if is_empty_transaction(error):
             return 0
         raise
 

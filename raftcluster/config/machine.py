@@ -70,6 +70,7 @@ from raftcluster.config.rules import (
 from raftcluster.config.schema import Validation, check_document, check_setting
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.error_classes import OTHER_TYPE_REMEDY
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.confinement import has_safe_defaults
@@ -97,8 +98,6 @@ assert limits.TRANSACTION_KEYS < CONFIG_CHANGES, "The list of changes holds the 
 
 
 NAME: Final = "config"
-OTHER_TYPE_REMEDY: Final = "raise its version"
-"""The remedy by which callers recognize the rejection of a second type of one version. The log stores it."""
 VALUES: Final = "values"
 HISTORY: Final = "history"
 KEPT: Final = "kept"

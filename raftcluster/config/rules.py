@@ -15,6 +15,7 @@ from raftcluster.codec import PlainValue, Value
 from raftcluster.config import limits
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.error_classes import known_by_code
 
 CONFIG_KEY_BYTES: Final = 240
 """Maximum length of a key. For an override, the `nodes/NAME/` prefix does not count."""
@@ -42,50 +43,53 @@ ConfigCondition = tuple[str, Literal["revision"], int] | tuple[str, Literal["val
 """A condition of a transaction."""
 
 
+@known_by_code
 class NodeLocal(Rejected):
     """Keys below `local/` cannot be set for the cluster."""
 
     code = "node-local"
 
 
+@known_by_code
 class InvalidValue(Rejected):
     """The value does not fit its schema, or the schema is invalid."""
 
     code = "invalid-value"
 
 
+@known_by_code
 class ValueTooLarge(Rejected):
     """The value is too large."""
 
     code = "value-too-large"
 
 
+@known_by_code
 class CyclicValue(Rejected):
     """The value contains itself."""
 
     code = "cyclic-value"
 
 
+@known_by_code
 class RevisionMismatch(Rejected):
     """A condition of the change does not hold: the key does not have the expected revision or value."""
 
     code = "revision-mismatch"
 
 
+@known_by_code
 class Forgotten(Rejected):
     """The revision is no longer in the history."""
 
     code = "forgotten"
 
 
+@known_by_code
 class BlobMissing(Rejected):
     """The upload of a large value is missing or has expired. `node.config` uploads the value again."""
 
     code = "blob-missing"
-
-
-KINDS: Final = {each.code: each for each in Rejected.__subclasses__() if each.__module__ == __name__}
-"""This module's error classes, by code."""
 
 
 def check_key(key: Value) -> None:

@@ -28,20 +28,19 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, overload
 
 from raftcluster.codec import Value
-from raftcluster.config.machine import NAME, OTHER_TYPE_REMEDY, SCHEMAS, VALUES, read_schema
+from raftcluster.config.machine import NAME, SCHEMAS, VALUES, read_schema
 from raftcluster.config.paging import PageBudget
 from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
 from raftcluster.config.results import Schema
-from raftcluster.config.rules import KINDS, InvalidValue, override, shared_key
+from raftcluster.config.rules import InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
 from raftcluster.config.usable_values import Version, usable_values
 from raftcluster.errors import OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.internal.annotations import FROZEN_DICT, Namespace
-from raftcluster.internal.error_classes import recast
+from raftcluster.internal.error_classes import is_other_type, with_code
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import CALL_SECONDS
-from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.retries.request_ids import outside_once
@@ -184,7 +183,7 @@ class TypedSettings:
         except InvalidValue as error:
             usable = self._substitute(registered, prefix, node, stored, error.message)
             if usable is None:
-                raise recast(InvalidValue(error.message, subject=prefix, remedy=NEW_NAME_REMEDY), Refusal) from None
+                raise with_code(Refusal, error.code, error.message, subject=prefix, remedy=NEW_NAME_REMEDY) from None
             return instance_of(registered, prefix, deepcopy(usable))  # The caller may change its instance.
         if self._substitutes.pop((prefix, node), None) is not None:
             self._report(f"load {prefix} {node}", "")
@@ -231,8 +230,8 @@ class TypedSettings:
         except OutcomeUnknown as error:  # The next `load` registers again, so the outcome does not matter.
             raise Unavailable(error.message, subject=prefix, remedy="try again") from error
         except Rejected as error:
-            if error.remedy != OTHER_TYPE_REMEDY:
-                raise by_code(error, KINDS) from error
+            if not is_other_type(error):
+                raise
             raise InvalidValue(
                 f"the fields of {model.__name__} differ from those that the cluster has "
                 f"for version {version} of {prefix}",
@@ -273,7 +272,7 @@ def _as_refusal() -> Iterator[None]:
     try:
         yield
     except InvalidValue as error:
-        raise recast(error, Refusal) from error
+        raise with_code(Refusal, error.code, error.message, subject=error.subject, remedy=error.remedy) from error
 
 
 def _seconds_left(end: float) -> float:

@@ -228,6 +228,7 @@ class Calls:
             return
         errors: Errors = {}
         for at, result in enumerate(results):
-            if result[KIND] and (error := error_of(result, self._applier.failure_text(self.request_id, at))):
+            text = self._applier.failure_text(self.request_id, at) if result[KIND] else ""
+            if error := error_of(result, text, submission.machine):
                 errors[at] = error
         submission.complete([None if result[KIND] else result[VALUE] for result in results], errors)

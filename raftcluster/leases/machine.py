@@ -24,6 +24,7 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Incomplete, Rejected
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.error_classes import known_by_code
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.internal.machines.machine_parts import (
     NUMBER,
@@ -57,6 +58,7 @@ _COUNT: Final = b"count"
 _SPARE_TOKENS: Final = 100_000
 
 
+@known_by_code
 class LeaseHeld(Rejected):
     """The lease has a holder, or the `at_least` of its last holder has not passed yet."""
 

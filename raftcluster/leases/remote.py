@@ -13,9 +13,9 @@ from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_wait_queues import RemoteWaitQueues
 from raftcluster.errors import Forked
 from raftcluster.leases.api import Leases, LeasesBackend
-from raftcluster.leases.machine import NAME, LeaseHeld
+from raftcluster.leases.machine import NAME
 
-CALLS: Final = CallTable({LeaseHeld.code: LeaseHeld})
+CALLS: Final = CallTable()
 
 
 @CALLS.proxy("lease")

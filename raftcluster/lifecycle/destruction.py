@@ -52,18 +52,18 @@ from raftcluster.internal.offers import offered
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
-from raftcluster.internal.system.launcher import CLEARING_ADVICE, local_command, this_host_command
+from raftcluster.internal.system.launcher import local_command, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.teardown_steps import Step, describe, from_notes, other_steps, removal
-from raftcluster.lifecycle.teardown_watch import unreached_error
+from raftcluster.lifecycle.teardown_watch import unreached_error, unreached_steps
 from raftcluster.membership.api import PING_TIMEOUT, POLL_INTERVAL, administer, check_note, cluster_info, read
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
-from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
+from raftcluster.membership.teardown.destruction import unsigned_remedy
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone, signatures_awaited
@@ -80,10 +80,6 @@ _PLAN_OPTIONS: Final = ("keep_software", "keep_data")
 """The keys that a request for a member's teardown plan may have besides "plan". Each is present only if it is true."""
 _DISK_FULL: Final = "cannot keep its data, because its disk is full"
 """The whole plan of a member that refuses. The text is part of the protocol with members of 2.0."""
-UNREACHED: Final = (
-    f"is down, and learns of this only if a node runs on another of these hosts when it returns; "
-    f"otherwise, on that host, {CLEARING_ADVICE}"
-)
 REACH_SECONDS: Final = 2.0
 """How long `destroy` waits for a member that has no link. That is enough to replace a link."""
 QUORUM_SECONDS: Final = 5.0
@@ -226,7 +222,7 @@ class ClusterDestruction:
                 "endorsement-needed",
                 f"too few members are up to sign the tombstone; down: {', '.join(down)}",
                 subject=cluster_info(view).name,
-                remedy=UNSIGNED_REMEDY,
+                remedy=unsigned_remedy(),
             )
 
     @offered()
@@ -321,7 +317,7 @@ class ClusterDestruction:
             return list(pool.map(lambda member: self._plan_of(member, options), members))
 
     def _plan_of(self, member: Member, options: Mapping[str, bool]) -> dict[str, Value]:
-        steps = other_steps(UNREACHED)
+        steps = unreached_steps()
         reached = False
         try:
             own = member.node_id == self._host.id

@@ -38,7 +38,7 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal.arguments import plain_name, to_address
-from raftcluster.internal.error_classes import OTHER_CASES, REFUSALS, try_again
+from raftcluster.internal.error_classes import OTHER_CASES, REFUSALS, error_for, try_again
 from raftcluster.internal.reporting.steps import Step
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
@@ -59,7 +59,6 @@ from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.confirmation import confirm_join, invitation_remedy, is_confirmed_member
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.records import rejected
-from raftcluster.membership.temporary import classified
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import (
@@ -320,7 +319,7 @@ def _failure(errors: Sequence[RaftclusterError], name: str) -> RaftclusterError:
         return kind(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
     error = min(refusals, key=lambda each: each.code == "no-quorum")
     if error.code in _REMEDIES:
-        return classified(rejected(error.code, error.message, subject=name, remedy=_REMEDIES[error.code].format(name)))
+        return error_for(error.code, error.message, name, _REMEDIES[error.code].format(name), machine="cluster")
     reason = error.reason if isinstance(error, Refused) else error.code
     if reason == "expired":  # A quorum would have renewed them.
         return try_again("no-quorum", "the members' certificates have expired", subject=name, remedy=_START_MEMBERS)

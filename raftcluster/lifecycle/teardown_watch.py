@@ -23,12 +23,13 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.events.log import read_events
-from raftcluster.internal.error_classes import recast
+from raftcluster.internal.error_classes import with_code
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import CLEARING_ADVICE, Launcher, lock_holder, this_host_command
+from raftcluster.internal.system.launcher import Launcher, clearing_advice, lock_holder, this_host_command
+from raftcluster.lifecycle.teardown_steps import Step, other_steps
 from raftcluster.membership.teardown.cleanup import MARKER, is_wiped
-from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
+from raftcluster.membership.teardown.destruction import unsigned_remedy
 
 POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
@@ -49,11 +50,17 @@ Report = Mapping[str, Any]
 
 
 def follow(
-    read_progress: Callable[[], Report], socket: Path, directory: Path, on_change: Callable[[Report], None]
+    read_progress: Callable[[], Report],
+    socket: Path,
+    directory: Path,
+    on_change: Callable[[Report], None],
+    *,
+    keep_software: bool = False,
 ) -> Report:
     """Wait until the node has removed its control socket, and return its last report, which may be empty.
 
-    `on_change` is called with each report that differs from the previous one.
+    `on_change` is called with each report that differs from the previous one. `keep_software` is the
+    operator's choice, which the remedies repeat.
 
     Raises:
         InProgress: The tombstone lacks signatures, the node died, or it did not stop in time.
@@ -70,7 +77,8 @@ def follow(
             if not isinstance(error, NotRunning) or lock_holder(directory):
                 seen = time.monotonic()
             elif time.monotonic() - seen > ABSENT_SECONDS:
-                remedy = f"{Launcher.find(directory).how_to('start')}, or run {this_host_command(directory)}"
+                command = this_host_command(directory, keep_software=keep_software)
+                remedy = f"{Launcher.find(directory).how_to('start')}, or run {command}"
                 raise _unfinished("this node stopped before its teardown", directory, remedy) from error
         else:
             if report != last:
@@ -79,7 +87,8 @@ def follow(
             seen = time.monotonic()
         threading.Event().wait(POLL_SECONDS)
     if len(last.get("signed", ())) < last.get("needed", 0):
-        raise _unfinished("too few voters have signed the tombstone", directory, UNSIGNED_REMEDY)
+        remedy = unsigned_remedy(this_host_command(None, keep_software=keep_software))
+        raise _unfinished("too few voters have signed the tombstone", directory, remedy)
     raise _unfinished(
         f"it has not finished after {TEARDOWN_SECONDS:.0f} s", directory, "run `raftcluster destroy` again"
     )
@@ -113,9 +122,8 @@ def wait_until_removed(directory: Path) -> bool:
             return False
     if exists(marker):
         remedy = f"run {this_host_command(directory)}"
-        raise recast(
-            Rejected("the data directory is not removed yet", subject=str(directory), remedy=remedy), InProgress
-        )
+        text = "the data directory is not removed yet"
+        raise with_code(InProgress, Rejected.code, text, subject=str(directory), remedy=remedy)
     return True
 
 
@@ -140,11 +148,19 @@ def unconfirmed_members(directory: Path, event_id: str) -> list[str]:
     return [name for fields in found if fields["event_id"] == event_id for name in fields["members"]]
 
 
-def unreached_error(names: Sequence[str], event_id: str) -> Incomplete:
+def unreached_steps(*, keep_software: bool = False) -> list[Step]:
+    """Return the plan of a member that does not answer."""
+    return other_steps(
+        "is down, and learns of this only if a node runs on another of these hosts when it returns; "
+        f"otherwise, on that host, {clearing_advice(this_host_command(None, keep_software=keep_software))}"
+    )
+
+
+def unreached_error(names: Sequence[str], event_id: str, *, keep_software: bool = False) -> Incomplete:
     """Return the error for a destruction that goes ahead, although it has not reached the members `names`."""
     return Incomplete(
         "the cluster has ended, but these hosts were not reached, and may still have its data and keys: "
         f"{', '.join(names)}",
         subject=event_id,
-        remedy=f"on each of them, {CLEARING_ADVICE}",
+        remedy=f"on each of them, {clearing_advice(this_host_command(None, keep_software=keep_software))}",
     )

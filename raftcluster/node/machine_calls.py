@@ -210,7 +210,7 @@ class RemoteProposer:
             if kind == VALUE:
                 callback(value, None)
             else:
-                callback(None, self._client.error(connection, "propose", value))
+                callback(None, value)
 
         connection.send(self._client.outgoing("propose", self._arguments(machine, command, deadline), id), on_answer)
 

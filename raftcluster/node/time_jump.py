@@ -7,7 +7,7 @@ from functools import partial
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Refusal, Rejected, Unavailable
-from raftcluster.internal.error_classes import recast
+from raftcluster.internal.error_classes import with_code
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.timing.time_jumps import (
@@ -73,7 +73,7 @@ def confirm_clock(replica: Replica, today: str) -> None:
     """Implement `Members.confirm_clock`: let cluster time jump to the leader's clock if that matches `today`."""
     if not replica.engine.is_leader:
         remedy = "confirm the clock on the leader; `raftcluster status` shows which node that is"
-        raise recast(Rejected("this node is not the leader", subject="clock", remedy=remedy), Refusal)
+        raise with_code(Refusal, Rejected.code, "this node is not the leader", subject="clock", remedy=remedy)
     now = replica.clock.now()
     if now is None:
         raise Unavailable("the leader does not know the cluster time yet", subject="clock", remedy="try again")

@@ -17,12 +17,12 @@ from raftcluster.internal import limits
 from raftcluster.internal.records import decoder
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.call_slots import CallSlots
-from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind
+from raftcluster.internal.waiting.cursors import ConsumerCursor
 from raftcluster.internal.waiting.late_start import LateStartCursor
 from raftcluster.notifications.api import Notifications
 from raftcluster.notifications.results import Notification
 
-CALLS: Final = CallTable({FellBehind.code: FellBehind})
+CALLS: Final = CallTable()
 
 
 class _Owner(Protocol):

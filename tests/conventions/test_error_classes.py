@@ -19,9 +19,8 @@ from raftcluster.calls import protocol
 from raftcluster.cli.command_table import SECTIONS
 from raftcluster.consensus import operations
 from raftcluster.errors import InProgress, OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
-from raftcluster.internal.error_classes import try_again
+from raftcluster.internal.error_classes import error_for, rejected_for_now, try_again, with_code
 from raftcluster.internal.machines.machine_parts import rejected
-from raftcluster.membership.temporary import classified
 from tests.conventions.error_texts import ErrorTexts
 from tests.support.checkout import ROOT, files
 
@@ -55,6 +54,7 @@ CODES: dict[type[RaftclusterError], str] = {
     Refusal: "machine-failed without-mail",
     OutcomeUnknown: "unreadable-result",
 }
+FACTORIES = {each.__name__: each for each in (rejected, rejected_for_now, try_again)}
 DECIDED_AT_THE_SITE = {
     "feature-missing": "This version lacks the feature, or another member has not reported it yet.",
     "would-lose-quorum": "The member is the only voter, or other voters are down.",
@@ -62,9 +62,8 @@ DECIDED_AT_THE_SITE = {
 }
 SOUNDS_PASSING = re.compile(r"(?i)try again|wait until|at the moment|\bnot \w+ yet|removed within|interrupted")
 REVIEWED = {
-    "raftcluster.config.blobs": "The uploader turns it into a `TryAgain`.",
-    "raftcluster.lifecycle.teardown_watch": "It is raised as an `InProgress`.",
-    "raftcluster.mail.greylist.lists.file_tables": "A limit, a conflict, and one that becomes a `TryAgain`.",
+    "raftcluster.config.blobs": "The table knows its wording, and gives a `TryAgain`.",
+    "raftcluster.mail.greylist.lists.file_tables": "A limit and a conflict.",
     "raftcluster.mail.greylist.machine.tombstones": "A limit, like `RateExceeded`.",
 }
 """Plain rejections whose text suggests a passing state, by module."""
@@ -93,7 +92,7 @@ STORED = (
     "raftcluster.membership.trust.endorsement",
     "raftcluster.membership.trust.generations",
 )
-"""Modules of `apply`, whose texts never change. `classified` rewords their remedies."""
+"""Modules of `apply`, whose texts never change. `error_for` rewords their remedies."""
 
 
 class Site(NamedTuple):
@@ -147,9 +146,13 @@ def _sites() -> Iterator[Site]:
         made: dict[str, ast.expr] = {}
         for node in sorted((each for each in ast.walk(tree) if isinstance(each, ast.Assign | ast.Call)), key=_line):
             match node:
-                case ast.Call(ast.Name("rejected" | "try_again" as name), [first, *_]):
+                case ast.Call(ast.Name(name), [first, *_]) if name in FACTORIES:
                     if isinstance(code := _value(first, module), str):
-                        yield Site(module, node.lineno, (rejected if name == "rejected" else try_again)(code, "text"))
+                        yield Site(module, node.lineno, FACTORIES[name](code, "text"))
+                case ast.Call(ast.Name("with_code"), [first, second, *_]):
+                    kind, code = _value(first, module), _value(second, module)
+                    if isinstance(kind, type) and isinstance(code, str):
+                        yield Site(module, node.lineno, with_code(kind, code, "text"))
                 case ast.Assign([ast.Name(variable)], ast.Call(function)):
                     made[variable] = function
                 case ast.Assign([ast.Attribute(ast.Name(variable), "code")], value) if variable in made:
@@ -165,13 +168,13 @@ def _line(node: ast.Assign | ast.Call) -> int:
 
 
 def _as_the_caller_gets_it(site: Site) -> RaftclusterError:
-    """Take a site's error through the log and the membership API, if it can come that way, and through a socket."""
+    """Take a site's error through the log, if it can come that way, and through a socket."""
     error = site.error
     if type(error) is Rejected:
-        stored = operations.error_of(operations.rejection(error))
+        machine = "cluster" if site.module.startswith("raftcluster.membership.") else ""
+        stored = operations.error_of(operations.rejection(error), machine=machine)
         assert stored is not None
-        is_of_members = site.module.startswith("raftcluster.membership.")
-        error = classified(stored) if is_of_members and isinstance(stored, Rejected) else stored
+        error = stored
     return protocol.revive(protocol.describe(error))
 
 
@@ -233,7 +236,11 @@ def _messages() -> Iterator[tuple[str, int, str]]:
 def _remedies() -> Iterator[tuple[str, int, str]]:
     for module, found in _texts().items():
         for line, text in found.remedies:
-            yield module, line, classified(Rejected("", remedy=text)).remedy if module.startswith(STORED) else text
+            yield (
+                module,
+                line,
+                error_for("", "", remedy=text, machine="cluster").remedy if module.startswith(STORED) else text,
+            )
 
 
 def test_no_message_has_a_command_line() -> None:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
+import raftcluster
 from raftcluster.calls import protocol
 from raftcluster.errors import NotRunning, RaftclusterError, Refusal, Rejected, StorageRefusal, TryAgain
-from raftcluster.internal.error_classes import passing
+from raftcluster.internal.error_classes import rejected_for_now
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.testing import Cluster
-from tests.support.helpers import eventually
+from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -92,14 +96,44 @@ def test_outage_is_no_rejection(cluster: Cluster) -> None:
     eventually(is_reported_as_down, PATIENT, "the worker knows that its node is down")
 
 
-@pytest.mark.parametrize(("error", "exit_code"), [(passing(Rejected("interrupted")), 4), (TryAgain("busy"), 5)])
+@pytest.mark.parametrize(
+    ("error", "exit_code"), [(rejected_for_now("rejected", "interrupted"), 4), (TryAgain("busy"), 5)]
+)
 def test_passing_state_keeps_its_class_and_its_exit_code_on_the_socket(error: TryAgain, exit_code: int) -> None:
     received = protocol.revive(protocol.describe(error))
     assert (type(received), received.code, received.exit_code) == (TryAgain, error.code, exit_code)
 
 
 @pytest.mark.parametrize(("code", "kind"), [("machine-failed", Refusal), ("no-machine", TryAgain)])
-def test_rejection_of_release_2_0_gets_its_class_and_stays_a_rejection_on_the_socket(code: str, kind: type) -> None:
+def test_error_that_an_older_node_sends_as_a_rejection_gets_its_class(code: str, kind: type) -> None:
     received = protocol.revive({"class": "Rejected", "code": code, "message": "text"})
-    assert (type(received), received.code) == (kind, code)
-    assert protocol.describe(received)["class"] == "Rejected"
+    assert (type(received), received.code, received.exit_code) == (kind, code, 4)
+
+
+FEATURE_ERRORS = {
+    "config.set('a/b', 1, expect_revision=7)": "RevisionMismatch",
+    "greylist.configure({'delay': 61}, expect_revision=7)": "RevisionMismatch",
+    "lease('taken').__enter__()": "LeaseHeld",
+    "quarantine.show('0' * 32)": "UnknownMessage",
+}
+FIRST_CALL = """
+import sys, raftcluster
+try:
+    raftcluster.{kind}(sys.argv[1]).{call}
+except Exception as error:
+    print(type(error).__name__)
+"""
+
+
+def test_error_of_a_feature_has_its_class_in_every_process(tmp_path: Path) -> None:
+    """A new process has loaded only the feature that it calls, and must know the class all the same."""
+    raftcluster.init(tmp_path / "n", cluster="test", node="one", listen=("127.0.0.1", *free_ports(1)))
+    options = {"policy": None, "quarantine": True, "nameservers": "none", "ready_seconds": 60}
+    with raftcluster.Service(tmp_path / "n", **options) as service, service.node.lease("taken"):
+        for call, expected in FEATURE_ERRORS.items():
+            with pytest.raises(getattr(raftcluster, expected)):
+                eval(f"node.{call}", {"node": service.node})  # noqa: S307
+            for kind, socket in ("Worker", "workers.sock"), ("Client", "control.sock"):
+                command = [sys.executable, "-c", FIRST_CALL.format(kind=kind, call=call), tmp_path / "n" / socket]
+                done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True)
+                assert done.stdout.strip() == expected, (kind, call)

@@ -13,9 +13,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Rejected
-from raftcluster.internal.error_classes import REFUSALS, with_true_class
+from raftcluster.errors import RaftclusterError
+from raftcluster.internal.error_classes import REFUSALS, error_for
 from raftcluster.internal.host import Completion, Consistency
+from raftcluster.internal.machines.machine_parts import stored_texts
 from raftcluster.internal.retries.request_ids import request_id
 from raftcluster.machine import ReadTables, StateMachine
 
@@ -212,9 +213,7 @@ class LocalHost:
             return codec.unpack(codec.pack(machine.apply(codec.unpack(codec.pack(command)), tables, self.now)))
         except REFUSALS as error:
             tables.rollback()
-            again = Rejected(error.message, subject=error.subject, remedy=error.remedy)  # like a stored result
-            again.code = error.code
-            return with_true_class(again)
+            return error_for(*stored_texts(error), machine=machine.name)  # like a stored result
 
 
 class MachineHost(LocalHost):

@@ -18,14 +18,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftcluster.errors import Rejected, StorageRefusal
+from raftcluster.internal.error_classes import STORED_REFUSAL, waiting_refused
 
 HOST_FAULTS: Final = (StorageRefusal, MemoryError)
 """Errors that occur on one host but not on the others, and therefore must never determine a result."""
-STORED_REFUSAL: Final = "a callback on the tick thread must not wait"
-"""Rejection message for a command that tries to wait.
-
-It is stored in replicated state, by released versions too, so it must never change.
-"""
 
 
 class Confinement:
@@ -140,9 +136,3 @@ def refuse_waiting(stored_remedy: str = "use submit") -> None:
     if confinement.is_read:
         raise waiting_refused()
     raise Rejected(STORED_REFUSAL, subject="thread", remedy=stored_remedy)
-
-
-def waiting_refused() -> Rejected:
-    """Return the error for the caller of a command or read that tried to wait."""
-    text = "a command or read must not wait for a handle, a lease, a node or a worker"
-    return Rejected(text, subject="thread", remedy="make that call outside, and pass its result as an argument")

@@ -1,15 +1,16 @@
-"""Pure helpers shared by state machines: counters in the `state` table, field validation, and errors by code."""
+"""Pure helpers shared by state machines: counters in the `state` table, field validation, and rejections."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from struct import Struct
 from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.error_classes import with_code
 from raftcluster.internal.utf8 import truncate
 from raftcluster.machine import ReadTables, Tables
 
@@ -77,18 +78,7 @@ def check_marker(value: bytes) -> None:
 
 def rejected(code: str, message: str, *, subject: str = "", remedy: str = "") -> Rejected:
     """Return a `Rejected` error with the given stable `code`."""
-    error = Rejected(message, subject=subject, remedy=remedy)
-    error.code = code
-    return error
-
-
-def by_code(error: RaftclusterError, kinds: Mapping[str, type[RaftclusterError]]) -> RaftclusterError:
-    """Convert `error` to the class that `kinds` lists for its code, or return it unchanged if the code is not listed.
-
-    This is needed because a rejection raised by `apply` comes back from the log as a plain `Rejected`.
-    """
-    kind = kinds.get(error.code)
-    return error if kind is None else kind(error.message, subject=error.subject, remedy=error.remedy)
+    return with_code(Rejected, code, message, subject=subject, remedy=remedy)
 
 
 TEXT_BYTES = (100, 1_200, 400, 800)

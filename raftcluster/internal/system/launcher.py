@@ -120,12 +120,14 @@ def local_command(directory: str | os.PathLike[str], *arguments: str) -> str:
     return Launcher(directory=os.path.abspath(directory)).run("", *arguments).line
 
 
-def this_host_command(directory: str | os.PathLike[str]) -> str:
+def this_host_command(directory: str | os.PathLike[str] | None, *, keep_software: bool = False) -> str:
     """Return the shell command that deletes the node in `directory`, and the program if `push` installed it.
 
-    Advice that continues with another command on this host must use `reuse_command` instead.
+    `directory` is None for another host, where it is not known. Advice that continues with another command on the same
+    host must use `reuse_command` instead.
     """
-    return local_command(directory, "destroy", "--this-host")
+    words = ["destroy", "--this-host", *(["--keep-software"] if keep_software else [])]
+    return " ".join(["raftcluster", *words]) if directory is None else local_command(directory, *words)
 
 
 def clearing_advice(command: str) -> str:
@@ -142,7 +144,7 @@ CLEARING_ADVICE: Final = clearing_advice("raftcluster destroy --this-host")
 
 def reuse_command(directory: str | os.PathLike[str]) -> str:
     """Return the shell command that deletes the node in `directory`, and keeps the program for a new node."""
-    return f"{this_host_command(directory)} --keep-software"
+    return this_host_command(directory, keep_software=True)
 
 
 def lock_holder(directory: Path) -> int | None:

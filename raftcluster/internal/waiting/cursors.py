@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol
 
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.error_classes import known_by_code
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.waiting.aio import AwaitedCursor, Cursor, Idle, PagedCursor
@@ -26,6 +27,7 @@ PAGE: Final = limits.WORKER_WINDOW  # Items read at a time. A worker is sent who
 RETRY_SECONDS: Final = 0.2
 
 
+@known_by_code
 class FellBehind(Rejected):
     """Items that the reader has not seen yet are no longer retained, or belong to a former cluster of the node."""
 

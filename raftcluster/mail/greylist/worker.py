@@ -233,7 +233,7 @@ class WorkerChecker(Checker):
         elif isinstance(value, _UNDECIDED) and not _lacks_greylist(connection):
             callback(indexes, self._undecided(connection, [mails[index] for index in indexes], value))
         else:
-            callback(indexes, [self._lasting.error(connection, CHECK.name, value)] * len(indexes))
+            callback(indexes, [value] * len(indexes))
 
     def _outgoing(self, mail: Mail, deadline: float) -> OutgoingCall:
         """Return the call for a check.
@@ -280,7 +280,7 @@ class WorkerChecker(Checker):
         Raises `error` if it calls for no verdict or the cluster has no greylist, and `Rejected` if the mail is invalid.
         """
         if not isinstance(error, _UNDECIDED):
-            raise self._lasting.error(connection, CHECK.name, error)
+            raise error
         if _lacks_greylist(connection):
             raise error
         check_valid(mail)

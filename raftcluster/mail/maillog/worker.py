@@ -43,7 +43,7 @@ class WorkerMailLog(RemoteMailLog):
             return
         try:
             if _can_wait(connection):
-                self._client.result(connection, WRITE.name, *connection.wait(outgoing))
+                self._client.result(*connection.wait(outgoing))
             else:
                 connection.send(outgoing, partial(_on_answer, connection, outgoing))
         except UNDELIVERED as error:

@@ -5,26 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
-from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.utf8 import truncate
 from raftcluster.internal.waiting import steps
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.machine import NAME
-from raftcluster.mail.quarantine.rules import KINDS
 
 
 @steps.stepwise
 async def propose(
     host: Host, command: Sequence[Value], *, id: bytes | None = None, deadline: float = core_limits.CALL_SECONDS
 ) -> Value:
-    """Propose a command and return its result. A rejection is raised as the matching error class from `machine`."""
-    try:
-        return await steps.propose(host, NAME, [*command], id=id, deadline=deadline)
-    except Rejected as error:
-        raise by_code(error, KINDS) from error
+    """Propose a command and return its result."""
+    return await steps.propose(host, NAME, [*command], id=id, deadline=deadline)
 
 
 def cut(text: str) -> str:

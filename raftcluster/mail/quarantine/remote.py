@@ -25,7 +25,7 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.interface import QuarantineInterface
 from raftcluster.mail.quarantine.limits import QUARANTINE_HOLD_SECONDS
 from raftcluster.mail.quarantine.results import SearchPage, check_discarded, check_released
-from raftcluster.mail.quarantine.rules import KINDS, stores_no_messages
+from raftcluster.mail.quarantine.rules import stores_no_messages
 from raftcluster.mail.quarantine.search.matching import to_terms
 from raftcluster.mail.quarantine.sending import send_to_hold
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
     from raftcluster.mail.quarantine.uploads import Uploads
 
-CALLS: Final = CallTable(KINDS)
+CALLS: Final = CallTable()
 _BLOCK_BYTES: Final = 64 * KIB
 """Block size for sending an exported message, which may be larger than a frame."""
 

@@ -8,61 +8,65 @@ from typing import Final
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected, TryAgain
-from raftcluster.internal.error_classes import REFUSALS
+from raftcluster.internal.error_classes import known_by_code
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope
 
 
+@known_by_code
 class UnknownMessage(Rejected):
     """The quarantine holds no such message; it may have expired or been discarded."""
 
     code = "quarantine-unknown"
 
 
+@known_by_code
 class NoSuchRecipient(Rejected):
     """The message has no recipient with this number."""
 
     code = "quarantine-recipient"
 
 
+@known_by_code
 class AlreadyDelivered(Rejected):
     """The message was already delivered to this recipient."""
 
     code = "quarantine-delivered"
 
 
+@known_by_code
 class Claimed(TryAgain):
     """Another caller is delivering the message to this recipient."""
 
     code = "quarantine-claimed"
 
 
+@known_by_code
 class ClaimLost(Rejected):
     """Another node has claimed the delivery in the meantime."""
 
     code = "quarantine-claim-lost"
 
 
+@known_by_code
 class Tampered(Rejected):
     """The record or the message differs from what was captured."""
 
     code = "quarantine-tampered"
 
 
+@known_by_code
 class QuarantineFull(Refusal):
     """The quarantine is full, and no message can be evicted."""
 
     code = "quarantine-full"
 
 
+@known_by_code
 class DeliveryFailed(Refusal):
     """The message was not delivered, and may be released again."""
 
     code = "quarantine-failed"
-
-
-KINDS: Final = {each.code: each for base in REFUSALS for each in base.__subclasses__() if each.__module__ == __name__}
-"""The error classes above, by code."""
 
 
 def check_envelope(values: list[Value]) -> Envelope:

@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import FrameError, RaftclusterError, Rejected
+from raftcluster.errors import FrameError, RaftclusterError, Rejected, TryAgain
 from raftcluster.internal.arguments import is_address
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
@@ -106,7 +106,7 @@ class AddressAnnouncer(Background):
         try:
             _propose(self._host, self._host.name, self._host.name, ["address", self._host.id, *address])
             return
-        except Rejected as error:
+        except (Rejected, TryAgain) as error:
             log.error("the new address was refused: %s", error)
         except RaftclusterError as error:
             log.debug("there is no link to a leader: %s", error)

@@ -362,6 +362,8 @@ class Admission:
         while self._invitation(asked["token"]) is None and time.monotonic() < end:
             try:
                 self._host.propose("cluster", attributed(invite, member.name, origin, reason))
+            except TryAgain:  # The cluster's answer, such as too many tokens, which no short wait changes.
+                raise
             except Unavailable, OutcomeUnknown:
                 self._wait(self._changes, limits.RESEND_SECONDS)
         stream.send({"progress": f"{member.name} was removed and invited again"})

@@ -30,10 +30,10 @@ from typing import Any, Final, Self
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OtherCluster, RaftclusterError, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.error_classes import error_for
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import check_address, expect
-from raftcluster.membership.temporary import classified
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import ManifestLink
@@ -320,4 +320,4 @@ def refusal(answer: Mapping[str, Any]) -> RaftclusterError:
     code, text, remedy = (str(answer.get(name, ""))[:500] for name in ("refused", "text", "remedy"))
     if code == Unavailable.code:
         return Unavailable(text, remedy=remedy)
-    return classified(rejected(code, text, remedy=remedy))
+    return error_for(code, text, remedy=remedy, machine="cluster")

@@ -44,14 +44,17 @@ DESTROY_TIMEOUT: Final = 30.0
 
 If it has archived the tombstone, it wipes itself. If a majority has not signed yet, it raises an alarm instead.
 """
-UNSIGNED_REMEDY: Final = (
-    "start the members that are down; if they are gone for good, stop the node on each remaining host, "
-    "and run raftcluster destroy --this-host --keep-data there, or the same without --keep-data to delete the data"
-)
-"""The remedy for a destruction that is stuck because too few members are up to sign the tombstone."""
 ALLOWED_VERBS: Final = ("destroy", "signed", "recorded")
 """The commands that can still change the tables while the cluster is being destroyed."""
 SIGNATURE_BYTES: Final = 1_024
+
+
+def unsigned_remedy(command: str = "raftcluster destroy --this-host") -> str:
+    """Return the remedy for a destruction whose tombstone too few members can sign. `command` deletes one node."""
+    return (
+        "start the members that are down; if they are gone for good, stop the node on each remaining host, "
+        f"and run {command} --keep-data there, or the same without --keep-data to delete the data"
+    )
 
 
 def decide(view: ClusterView, decided: Destruction, local: NodeState) -> list[Action]:
@@ -73,7 +76,7 @@ def decide(view: ClusterView, decided: Destruction, local: NodeState) -> list[Ac
             text = (
                 "the destruction of the cluster cannot finish until a majority of the voters has signed the tombstone"
             )
-            actions.append(Alarm("destroy-waits", f"{text}: {UNSIGNED_REMEDY}"))
+            actions.append(Alarm("destroy-waits", f"{text}: {unsigned_remedy()}"))
         return actions
     if not local.recorded:
         actions.append(RecordDestruction(decided))

@@ -26,6 +26,7 @@ from raftcluster.mail.quarantine.machine import (
     read_releases,
     read_usage,
 )
+from raftcluster.mail.quarantine.rules import Claimed, QuarantineFull
 from raftcluster.mail.trail import ACTS
 from tests.support.histories import shorten_histories
 from tests.support.local_host import MachineHost
@@ -85,7 +86,7 @@ def test_row_validation_rejects_only_corrupt_rows(cluster: QuarantineHost) -> No
 def test_conflicting_claim_error_names_the_holder_and_expiry(cluster: QuarantineHost) -> None:
     message_id = cluster.capture(1)
     token = cluster.claim(message_id)
-    with pytest.raises(Rejected, match=r"claimed by n1\.test until 1750000010000 ms .* for 10 s") as caught:
+    with pytest.raises(Claimed, match=r"claimed by n1\.test until 1750000010000 ms .* for 10 s") as caught:
         cluster.claim(message_id, node="n2")
     assert caught.value.code == "quarantine-claimed"
     assert cluster.claim(message_id, 2, "n2") == token + 1, "each recipient by himself"
@@ -111,7 +112,7 @@ def test_delivery_is_recorded_even_if_its_lock_has_expired(cluster: QuarantineHo
     message_id = cluster.capture(1)
     first = cluster.claim(message_id)
     cluster.now += 9_999
-    with pytest.raises(Rejected, match="1 s yet"):
+    with pytest.raises(Claimed, match="1 s yet"):
         cluster.claim(message_id, node="n2")
     cluster.now += 1
     second = cluster.claim(message_id, node="n2")
@@ -165,7 +166,7 @@ def test_full_quarantine_rejects_new_messages_without_evicting(
 ) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGES", 3)
     kept = [cluster.capture(number) for number in range(3)]
-    with pytest.raises(Rejected, match="full: 3 messages") as caught:
+    with pytest.raises(QuarantineFull, match="full: 3 messages") as caught:
         cluster.capture(4)
     assert caught.value.code == "quarantine-full"
     assert [cluster.state(message_id) for message_id in kept] == ["held"] * 3
@@ -174,7 +175,7 @@ def test_full_quarantine_rejects_new_messages_without_evicting(
     cluster.capture(4)
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGES", 10)
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_BYTES", read_usage(cluster.rows)[1] + 10)
-    with pytest.raises(Rejected, match="full"):
+    with pytest.raises(QuarantineFull, match="full"):
         cluster.capture(5)
 
 
@@ -199,7 +200,7 @@ def test_expired_messages_are_hidden_at_once_and_removed_later(cluster: Quaranti
 def test_claimed_message_cannot_be_discarded(cluster: QuarantineHost) -> None:
     message_id = cluster.capture(1)
     cluster.claim(message_id, 2)
-    with pytest.raises(Rejected, match="claimed by"):
+    with pytest.raises(Claimed, match="claimed by"):
         cluster.propose("quarantine", ["discard", message_id, "admin", "n1.test"])
     cluster.now += 10_000
     assert cluster.propose("quarantine", ["discard", message_id, "admin", "n1.test"])
@@ -397,7 +398,7 @@ def test_two_concurrent_redelivery_requests_deliver_only_once(cluster: Quarantin
     cluster.finish(message_id, first)
     again = ["claim-again", message_id, 1, "n1", "n1.test", "admin", 10_000, first]
     second, _ = cluster.propose("quarantine", again)
-    with pytest.raises(Rejected, match="is claimed"):
+    with pytest.raises(Claimed, match="is claimed"):
         cluster.propose("quarantine", again)
     assert cluster.finish(message_id, second)
     with pytest.raises(Rejected, match="has it"):

@@ -20,7 +20,7 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.error_classes import passing
+from raftcluster.internal.error_classes import rejected_for_now
 from raftcluster.internal.machines.machine_parts import NUMBER, check_row
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist import limits
@@ -204,4 +204,4 @@ def _delete_parts(tables: Tables, version: str) -> None:
 def interrupted_upload() -> TryAgain:
     """Return the error for an upload whose earlier parts are gone."""
     text = "the upload of the file was interrupted"
-    return passing(Rejected(text, subject="greylist lists", remedy="import it again"))
+    return rejected_for_now(Rejected.code, text, subject="greylist lists", remedy="import it again")
