@@ -311,10 +311,7 @@ def members(name: str) -> dict[str, Definition]:
 
     def collect(owner: Definition) -> dict[str, Definition]:
         inherited = [collect(base) for base in owner.bases() if base.node not in listed]
-        declared = {key: each for part in inherited for key, each in part.items()}
-        return declared | {
-            key: each for key, each in owner.members().items() if each.doc or not _is_abstract(declared, key)
-        }
+        return {key: each for part in inherited for key, each in part.items()} | owner.members()
 
     shown = {"__call__", *OPERATORS, *(["__init__"] if name in CONSTRUCTED.split() else [])}
     found = collect(definition(name)) if isinstance(definition(name).node, ast.ClassDef) else {}
@@ -329,10 +326,6 @@ def members(name: str) -> dict[str, Definition]:
     if name.startswith("types.") and name not in TYPES_WITH_CALLS:
         found = {key: each for key, each in found.items() if each.is_field or key in (*METHODS_OF_TYPES, *shown)}
     return {key: each for key, each in found.items() if key in shown or not key.startswith("_")}
-
-
-def _is_abstract(found: dict[str, Definition], key: str) -> bool:
-    return key in found and "abstractmethod" in found[key].decorators
 
 
 def _generated_async_names(name: str) -> list[str]:

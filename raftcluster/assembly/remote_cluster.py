@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 HostState = Literal["standalone", "joining", "member", "cut-off", "leaving"]
 
-CALLS: Final = CallTable(workers=False)
+CALLS: Final = CallTable()
 CALLS.add(SocketCall("cluster.state", part=lambda steps: steps, workers=False))
 for _step in ("join", "request_certificate", "import_bundle", "leave", "dismantle"):
     CALLS.add(SocketCall(f"cluster.{_step}", part=lambda steps: steps, workers=False, outlasts_node=True))

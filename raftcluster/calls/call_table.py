@@ -126,11 +126,9 @@ class NodeOnly:
 
 
 class CallTable:
-    """The calls of one feature. See `SocketCall` and `CallFields` for the options with which a call is declared."""
+    """The calls of one feature. See `OfferOptions` and `Conversion` for the options with which a call is declared."""
 
-    def __init__(self, *, workers: bool = True) -> None:
-        """Create a table. `workers` is the default of that option for the calls that get a method."""
-        self._workers = workers
+    def __init__(self) -> None:
         self._calls: dict[str, SocketCall] = {}
 
     def __iter__(self) -> Iterator[SocketCall]:
@@ -264,7 +262,7 @@ class CallTable:
         return method
 
     def _add(self, name: str, api: Run, fields: Mapping[str, Any]) -> SocketCall:
-        options: dict[str, Any] = {"workers": self._workers, **offer_of(api), **fields}
+        options: dict[str, Any] = {**offer_of(api), **fields}
         if options.get("is_awaited"):
             path, _, method = name.rpartition(".")
             awaited = attrgetter(f"{path}.{_asyncio_name(method)}")

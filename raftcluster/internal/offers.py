@@ -14,6 +14,7 @@ class OfferOptions(TypedDict, total=False):
     workers: bool
     waits: str
     repeatable: bool
+    is_idempotent_change: bool
     is_brief: bool
     is_stream: bool
     is_listing: bool

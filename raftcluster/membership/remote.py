@@ -15,7 +15,7 @@ from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.transport.certificates import Token
 
-CALLS: Final = CallTable(workers=False)
+CALLS: Final = CallTable()
 
 
 def _invite(node: Any, *, name: str, ttl_s: float = DEFAULT_TOKEN_LIFETIME, **options: Any) -> Value:

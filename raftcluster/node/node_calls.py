@@ -25,7 +25,7 @@ from raftcluster.status import NodeStatus
 if TYPE_CHECKING:
     from raftcluster.node.backend import NodeBackend
 
-CALLS: Final = CallTable(workers=False)
+CALLS: Final = CallTable()
 
 
 class StatusWatch:

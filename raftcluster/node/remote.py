@@ -10,7 +10,7 @@ from raftcluster.internal.waiting.aio import to_async
 from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.node.teardown import Teardown
 
-CALLS: Final = CallTable(workers=False)
+CALLS: Final = CallTable()
 
 
 @CALLS.proxy("teardown")

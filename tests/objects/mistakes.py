@@ -7,7 +7,19 @@ from dataclasses import dataclass
 from typing import Any, assert_type
 
 import raftcluster
-from raftcluster import Client, Config, Greylist, Leases, Mail, Node, Notifications, RaftclusterError, Worker, types
+from raftcluster import (
+    Client,
+    Config,
+    Greylist,
+    Leases,
+    Mail,
+    Node,
+    Notifications,
+    Quarantine,
+    RaftclusterError,
+    Worker,
+    types,
+)
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 
@@ -162,6 +174,7 @@ class Parts:
     lists: types.GreylistLists
     records: types.Records
     correspondents: types.Correspondents
+    quarantine: Quarantine
     maillog: types.MailLog
     files: types.SharedFiles
 
@@ -183,6 +196,7 @@ def parts_of(handle: Node | Worker | Client) -> Parts:
         handle.greylist.lists,
         handle.greylist.records,
         handle.greylist.correspondents,
+        handle.quarantine,
         handle.maillog,
         handle.files,
     )

@@ -9,7 +9,7 @@ from raftcluster.calls.call_table import ApiPart, CallTable, Conversion, NodeOnl
 from raftcluster.codec import Value
 from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 
-CALLS: Final = CallTable(workers=False)
+CALLS: Final = CallTable()
 
 
 @CALLS.proxy("backups")

@@ -32,10 +32,10 @@ from raftcluster.mail.desk.mail_search import MailSearch, SearchCursor, Unfinish
 from raftcluster.mail.desk.recent import DESK_REQUESTS, RecentMail
 from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.extension import GreylistExtension
+from raftcluster.mail.quarantine.api import QUARANTINE_PAGE
 from raftcluster.mail.quarantine.copies.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.extension import QuarantineExtension
-from raftcluster.mail.quarantine.interface import QUARANTINE_PAGE
 from raftcluster.mail.quarantine.release import ATTEMPTED, BANNED, MALWARE
 from raftcluster.mail.quarantine.results import FoundMessage, RecipientState
 from raftcluster.mail.quarantine.rules import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage

@@ -12,7 +12,7 @@ from raftcluster.internal.waiting.aio import to_async
 from raftcluster.mail.files import limits
 from raftcluster.mail.files.api import SharedFiles
 
-CALLS: Final = CallTable(workers=False)
+CALLS: Final = CallTable()
 
 
 class _Owner(Protocol):

@@ -11,18 +11,18 @@ __lazy_modules__ = [
 
 from collections.abc import Iterator
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
 
 from raftcluster.calls.call import SocketCall
-from raftcluster.calls.call_table import ApiPart, CallTable, declared_by
+from raftcluster.calls.call_table import ApiPart, CallTable, Conversion, NodeOnly, declared_by
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
 from raftcluster.internal.waiting.aio import to_async
+from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.mail.quarantine.interface import QuarantineInterface
 from raftcluster.mail.quarantine.limits import QUARANTINE_HOLD_SECONDS
 from raftcluster.mail.quarantine.results import SearchPage, check_discarded, check_released
 from raftcluster.mail.quarantine.rules import stores_no_messages
@@ -30,7 +30,6 @@ from raftcluster.mail.quarantine.search.matching import to_terms
 from raftcluster.mail.quarantine.sending import send_to_hold
 
 if TYPE_CHECKING:
-    from raftcluster.mail.quarantine.api import Quarantine
     from raftcluster.mail.quarantine.backend import QuarantineBackend
     from raftcluster.mail.quarantine.copies.census import Census
     from raftcluster.mail.quarantine.held_mail import HeldMail
@@ -127,10 +126,10 @@ def _search_forward(
 
 
 CALLS.add(SocketCall("quarantine.upload", api=_uploaded, run=_uploaded))
-CALLS.add(SocketCall("quarantine.hold", api=QuarantineInterface.hold, run=_held, is_idempotent_change=True))
 
 
-class RemoteQuarantine(ApiPart):
+@CALLS.proxy("quarantine")
+class RemoteQuarantine(ApiPart, Quarantine):
     """`Node.quarantine` in another process. The node holds the key and seals the envelopes."""
 
     def _to_capture(self, arguments: dict[str, Any]) -> dict[str, Value]:
@@ -141,70 +140,28 @@ class RemoteQuarantine(ApiPart):
             arguments["id"] = preparation.read("quarantine.new_id")
         return preparation.with_time_left(arguments)
 
-    @declared_by(QuarantineInterface.hold)
+    @declared_by(Quarantine.hold)
     def hold(self, arguments: dict[str, Any]) -> str:
-        return send_to_hold(self._client, **{**(QuarantineInterface.hold.__kwdefaults__ or {}), **arguments})
+        return send_to_hold(self._client, **{**(Quarantine.hold.__kwdefaults__ or {}), **arguments})
 
     ahold = to_async(hold)
+    attach: NodeOnly = NodeOnly()  # type: ignore[assignment]
+    index: NodeOnly = NodeOnly()  # type: ignore[assignment]
 
-    list, alist = CALLS.call("quarantine.list", QuarantineInterface.list, right="change")
-    search, asearch = CALLS.call("quarantine.search", QuarantineInterface.search, right="change")
-    describe, adescribe = CALLS.call("quarantine.describe", QuarantineInterface.describe, right="change")
-    is_malware, ais_malware = CALLS.call("quarantine.is_malware", QuarantineInterface.is_malware, right="change")
-    show, ashow = CALLS.call("quarantine.show", QuarantineInterface.show, right="change")
-    headers, aheaders = CALLS.call("quarantine.headers", QuarantineInterface.headers, right="change")
-    export, aexport = CALLS.listed(
-        "quarantine.export", QuarantineInterface.export, run=_exported, workers=False, to_result=b"".join
-    )
-    release, arelease = CALLS.call(
-        "quarantine.release",
-        QuarantineInterface.release,
-        repeatable=False,
-        right="change",
-    )
-    release_alone, arelease_alone = CALLS.call(
-        "quarantine.release_alone",
-        QuarantineInterface.release_alone,
-        repeatable=False,
-        workers=False,
-    )
-    discard, adiscard = CALLS.call("quarantine.discard", QuarantineInterface.discard, right="change")
-    select, aselect = CALLS.call("quarantine.select", QuarantineInterface.select, right="change")
-    release_many, arelease_many = CALLS.call(
-        "quarantine.release_many",
-        QuarantineInterface.release_many,
-        run=_released,
-        check=lambda result: check_released(result, [each.outcome for each in result]),
-        repeatable=False,
-        right="change",
-    )
-    discard_many, adiscard_many = CALLS.call(
-        "quarantine.discard_many",
-        QuarantineInterface.discard_many,
-        run=_discarded,
-        check=lambda result: check_discarded(result, result.claimed),
-        right="change",
-    )
-    settings, asettings = CALLS.call("quarantine.settings", QuarantineInterface.settings, right="read")
-    settings_after, asettings_after = CALLS.call(
-        "quarantine.settings_after",
-        QuarantineInterface.settings_after,
-        is_brief=True,
-        right="read",
-    )
-    configure, aconfigure = CALLS.call("quarantine.configure", QuarantineInterface.configure, right="change")
-    usage, ausage = CALLS.call("quarantine.usage", QuarantineInterface.usage, right="read")
-    new_id, anew_id = CALLS.call("quarantine.new_id", QuarantineInterface.new_id, is_brief=True)
-    capture, acapture = CALLS.call(
-        "quarantine.capture", QuarantineInterface.capture, run=_captured, prepare=_to_capture
-    )
+    _conversions: ClassVar = {
+        "hold": Conversion(run=_held),
+        "export": Conversion(run=_exported, to_result=b"".join),
+        "release_many": Conversion(
+            run=_released, check=lambda result: check_released(result, [each.outcome for each in result])
+        ),
+        "discard_many": Conversion(run=_discarded, check=lambda result: check_discarded(result, result.claimed)),
+        "capture": Conversion(run=_captured, prepare=_to_capture),
+    }
 
 
 class QuarantineListings(ApiPart):
     """The calls of the quarantine that only the command line makes."""
 
-    census = CALLS.call("quarantine.census", _census, run=_census, workers=False)[0]
-    copies = CALLS.call("quarantine.copies", _copies, run=_copies, workers=False, right="change")[0]
-    search_forward = CALLS.call(
-        "quarantine.search_forward", _search_forward, run=_search_forward, workers=False, right="change"
-    )[0]
+    census = CALLS.function("quarantine.census", _census, workers=False)
+    copies = CALLS.function("quarantine.copies", _copies, workers=False, right="change")
+    search_forward = CALLS.function("quarantine.search_forward", _search_forward, workers=False, right="change")

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.incomplete import report_of
+from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.machine import ID_BYTES
-from raftcluster.mail.quarantine.remote import RemoteQuarantine
 from raftcluster.mail.quarantine.results import Discarded, SelectedMessage
 from raftcluster.mail.quarantine.settings import QuarantineSettings
 
@@ -71,7 +71,7 @@ def plan_release(ids: Sequence[str], selected: Sequence[SelectedMessage], *, mal
     return Plan(list(dict.fromkeys(ids)) or taken, sorted(infected))
 
 
-def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author: str, reason: str) -> Discarded:
+def discard_in_steps(quarantine: Quarantine, ids: Sequence[str], *, author: str, reason: str) -> Discarded:
     """Discard any number of messages, in batches small enough that no call times out."""
     discarded = 0
     claimed: list[str] = []
@@ -82,9 +82,7 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
     return Discarded(discarded, claimed)
 
 
-def expiry_cutoff(
-    quarantine: RemoteQuarantine, present: QuarantineSettings, future: QuarantineSettings
-) -> float | None:
+def expiry_cutoff(quarantine: Quarantine, present: QuarantineSettings, future: QuarantineSettings) -> float | None:
     """Return the cutoff of the `future` retention, in milliseconds: mail captured before that time would expire.
 
     Returns None if the retention is not shortened, or if the held message with the oldest id is not that old.
@@ -98,7 +96,7 @@ def expiry_cutoff(
     return cutoff if any(each.captured < cutoff for each in page.messages) else None
 
 
-def messages_to_evict(quarantine: RemoteQuarantine, present: QuarantineSettings, future: QuarantineSettings) -> int:
+def messages_to_evict(quarantine: Quarantine, present: QuarantineSettings, future: QuarantineSettings) -> int:
     """Return the number of held messages beyond the message limit of the `future` settings, which would be evicted.
 
     The result is 0 if the settings do not change, or if `when_full` will not be `evict`.
