@@ -17,11 +17,12 @@ import pytest
 
 from raftcluster import Rejected, Worker, WorkerServer
 from raftcluster.config import worker as worker_config
+from raftcluster.config.reconciler import ConfigReconciler
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.worker_problems import KEPT_SECONDS, KEPT_WORKERS, WorkerProblems
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
-from tests.support.parts import backend_of, method_or_internal
+from tests.support.parts import backend_of
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -73,7 +74,7 @@ def worker(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[Wo
 def test_worker_exposes_the_same_methods_as_the_node(node: LocalNode, worker: Worker, part: str) -> None:
     api = type(attrgetter(part)(node))
     calls = {name for name in dir(api) if name[0] != "_" and callable(getattr(api, name))}
-    assert calls - set(dir(attrgetter(part)(worker))) == NODE_ONLY[part]
+    assert {name for name in calls if not hasattr(attrgetter(part)(worker), name)} == NODE_ONLY[part]
 
 
 def test_type_registered_by_a_worker_is_enforced_on_the_node(node: LocalNode, worker: Worker) -> None:
@@ -264,20 +265,23 @@ def test_hung_callback_triggers_an_alarm_until_it_returns(release, node, config)
     eventually(lambda: [(each.revision, each.problem) for each in node.config.reports()] == [(revision, "")])
 
 
-def test_close_waits_for_a_hung_callback(release, node, config, monkeypatch):
+def close_owner(config, worker):
+    (worker if config is worker.config else backend_of(config)).close()
+
+
+def test_close_waits_for_a_hung_callback(release, node, worker, config, monkeypatch):
     returned = []
     config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
     eventually(backend_of(node.config).alarms)
-    reconciler = getattr(backend_of(config), "reconciler", None) or backend_of(config)._reconciler
-    join = reconciler.join
+    join = ConfigReconciler.join
 
-    def outlast_any_timeout(seconds):
+    def outlast_any_timeout(reconciler, seconds=None):
         if seconds is None:
             release.set()
-            join()
+            join(reconciler)
 
-    monkeypatch.setattr(reconciler, "join", outlast_any_timeout)
-    method_or_internal(config, "close")()
+    monkeypatch.setattr(ConfigReconciler, "join", outlast_any_timeout)
+    close_owner(config, worker)
     assert returned == [True]
 
 
@@ -287,13 +291,13 @@ def test_request_with_an_unknown_argument_is_rejected(worker, caplog):
     assert "Traceback" not in caplog.text
 
 
-def test_close_does_not_wait_forever_for_a_hung_callback(release, node, config, monkeypatch):
+def test_close_does_not_wait_forever_for_a_hung_callback(release, node, worker, config, monkeypatch):
     returned = []
     callback = config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
     eventually(backend_of(node.config).alarms)
     monkeypatch.setattr("raftcluster.internal.limits.CALL_SECONDS", 0.05)
     callback.close()
-    method_or_internal(config, "close")()
+    close_owner(config, worker)
     assert returned == []
 
 

@@ -16,7 +16,6 @@ from raftcluster import Node, OutcomeUnknown, Rejected, Worker, WorkerServer
 from raftcluster.objects import Dict, FellBehind
 from raftcluster.server.call_server import CallServer
 from tests.support.helpers import eventually, free_ports
-from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -156,7 +155,7 @@ def test_callback_gets_the_next_clusters_values_at_the_same_revision(host, worke
     applied = []
     host.node.config.set("site/name", "old")
     worker.config.apply("site/", lambda values, revision: applied.append((values["site/name"], revision)))
-    eventually(lambda: backend_of(worker.config)._reconciler._revision)
+    eventually(lambda: worker.config._callbacks._reconciler._revision)
     host.change("init")
     host.node.config.set("site/name", "new")
     host.serve()
