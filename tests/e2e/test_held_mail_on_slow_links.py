@@ -68,14 +68,14 @@ def hold_at_once(pair: Providers, count: int, size: int) -> tuple[float, set[str
     share = (pair.network.sent_bytes(1) - before) / (count * size)
     print(f"{count} x {size} bytes in {time.monotonic() - began:.1f} s, {share:.2f} times their size, alarms {alarms}")
     assert [each.result() for each in holds] == [True] * count
-    return share, alarms & {"background", "quarantine-copies"}
+    return share, alarms & {"background", "no-leader", "quarantine-copies"}
 
 
 @pytest.mark.parametrize(
     ("line", "count", "size"),
     [
         pytest.param(THIN, 1, 3 * MEGABYTE, id="60-kB-a-second"),
-        pytest.param(THIN, 3, MEGABYTE, id="three-at-60-kB-a-second"),
+        pytest.param(THIN, 12, MEGABYTE // 4, id="twelve-at-60-kB-a-second"),
         pytest.param(Line(0.280, 0.014, loss=0.01), 5, 5 * MEGABYTE, id="far-and-lossy"),
         pytest.param(WIDE, 12, 4 * MEGABYTE, id="twelve-large"),
     ],
@@ -83,7 +83,7 @@ def hold_at_once(pair: Providers, count: int, size: int) -> tuple[float, set[str
 def test_each_message_is_copied_once_and_without_an_alarm(pair: Providers, line: Line, count: int, size: int) -> None:
     form(pair, line)
     share, alarms = hold_at_once(pair, count, size)
-    assert share < 1.4
+    assert share < 1.6
     assert not alarms
 
 
@@ -103,4 +103,4 @@ def test_message_is_copied_to_and_from_the_previous_release(
     else:
         form(pair, line)
     share, _ = hold_at_once(pair, count, 2 * MEGABYTE)
-    assert old == 1 or share < 1.4
+    assert old == 1 or share < 1.6

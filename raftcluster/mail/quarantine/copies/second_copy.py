@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Iterable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -46,6 +46,13 @@ STOP_SECONDS: Final = 5.0
 log = get_queued_logger("raftcluster.quarantine")
 
 _STREAMS_PER_MEMBER: Final = 8
+_LARGE_BYTES: Final = 64 * KIB
+_LARGE_AT_ONCE: Final = 3
+"""Maximum number of large messages that travel to a member at once.
+
+Each stream has some bytes in flight however thin the link is, and more streams would crowd out the Raft messages. A
+single one would leave a lossy link mostly idle.
+"""
 _ATTEMPTS: Final = 3
 """Number of new streams on which a message is tried. A congested link can lose one while the member is up."""
 _SLOW_DISK_BYTES_PER_SECOND: Final = 10 * MIB
@@ -209,6 +216,7 @@ class _Sender:
         self._links = links
         self._copies = copies
         self._threads = ThreadPool(_STREAMS_PER_MEMBER, "raftcluster-second-copy")
+        self._large_turns = threading.Semaphore(_LARGE_AT_ONCE)
         self._is_closed = False
         self._lock = threading.Lock()
         self._unfinished: set[_Transfer] = set()
@@ -256,7 +264,10 @@ class _Sender:
         message = transfer.message
         wait(earlier)  # A retry must not compete for the link with the attempt that its caller has given up.
         try:
-            has_copy = bool(message.is_retry and self._copies.held_by(self.peer, [message.id])) or self._push(transfer)
+            has_copy = bool(message.is_retry and self._copies.held_by(self.peer, [message.id]))
+            if not has_copy:
+                with self._large_turns if len(message.content) > _LARGE_BYTES else nullcontext():
+                    has_copy = self._push(transfer)
         except RaftclusterError as error:
             log.debug("%s has not taken message %s: %s", self._links.label(self.peer), message.id, error)
             return False
