@@ -18,7 +18,6 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.system.launcher import clearing_advice, this_host_command
 from raftcluster.lifecycle import host_teardown, teardown_watch
-from raftcluster.membership.teardown.destruction import unsigned_remedy
 
 
 @click.command(cls=Command)
@@ -103,7 +102,7 @@ def destroy(
                 data_directory(), error.remedy, keep_software=keep_software
             )
         elif error.code == "endorsement-needed":
-            error.remedy = unsigned_remedy(this_host_command(None, keep_software=keep_software))
+            error.remedy = teardown_watch.advice_if_unsigned(keep_software=keep_software)
         raise
 
 

@@ -19,13 +19,12 @@ from typing import Literal, NoReturn
 
 # All that a worker's calls use is imported now, because the process may chroot, or the package may be upgraded.
 # ruff: noqa: F401
-import webencodings
-
 import raftcluster.calls.preparation
 import raftcluster.calls.remote_tables
 import raftcluster.calls.remote_wait_queues
 import raftcluster.config.registration
 import raftcluster.config.worker
+import raftcluster.internal.text_files
 import raftcluster.leases.holder
 import raftcluster.leases.remote
 import raftcluster.mail.greylist.lists.file_syntax

@@ -6,8 +6,6 @@ would silently change letters.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["webencodings"]
-
 import io
 import re
 from collections.abc import Iterable, Iterator

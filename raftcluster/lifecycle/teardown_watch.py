@@ -87,7 +87,7 @@ def follow(
             seen = time.monotonic()
         threading.Event().wait(POLL_SECONDS)
     if len(last.get("signed", ())) < last.get("needed", 0):
-        remedy = unsigned_remedy(this_host_command(None, keep_software=keep_software))
+        remedy = advice_if_unsigned(keep_software=keep_software)
         raise _unfinished("too few voters have signed the tombstone", directory, remedy)
     raise _unfinished(
         f"it has not finished after {TEARDOWN_SECONDS:.0f} s", directory, "run `raftcluster destroy` again"
@@ -146,6 +146,11 @@ def unconfirmed_members(directory: Path, event_id: str) -> list[str]:
     except Refusal, OSError:
         return []
     return [name for fields in found if fields["event_id"] == event_id for name in fields["members"]]
+
+
+def advice_if_unsigned(*, keep_software: bool) -> str:
+    """Return the remedy for a tombstone that too few members can sign, with the operator's choice in its command."""
+    return unsigned_remedy(this_host_command(None, keep_software=keep_software))
 
 
 def unreached_steps(*, keep_software: bool = False) -> list[Step]:
