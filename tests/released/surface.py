@@ -176,11 +176,11 @@ def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
 
 
 def public_members(kind: type) -> list[str]:
-    """Members and fields, without those of Python's own classes."""
+    """Members and fields, without those of Python's own classes, and those that a proxy leaves to the node."""
     ours = [each for each in kind.__mro__ if each.__module__.startswith("raftcluster")]
-    return sorted(
-        {name for each in ours for name in (*vars(each), *inspect.get_annotations(each)) if not name.startswith("_")}
-    )
+    names = {name for each in ours for name in (*vars(each), *inspect.get_annotations(each)) if name[0] != "_"}
+    # The class is recognized by its name, because this module also runs under releases that lack it.
+    return sorted(name for name in names if type(inspect.getattr_static(kind, name, None)).__name__ != "NodeOnly")
 
 
 def _parameters(call: Any) -> list[str]:
