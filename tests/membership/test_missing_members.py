@@ -158,6 +158,20 @@ def test_repeated_export_waits_for_the_generation_of_the_first(tmp_path: Path, m
         assert first.result()["certificate"] == second.result()["certificate"]
 
 
+def test_export_that_times_out_after_the_admission_is_in_progress(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        node, file = cluster.nodes[0], tmp_path / "request"
+        raftcluster.request_certificate(tmp_path / "new", file, node="mx3", listen=("127.0.0.1", free_ports(1)[0]))
+        with monkeypatch.context() as patch:
+            patch.setitem(Admission.bundle.__kwdefaults__, "seconds", 0)
+            with pytest.raises(raftcluster.InProgress, match="the admission of mx3 is committed"):
+                node.certs.export(file.read_bytes())
+        assert node.members.get("mx3").name == "mx3"
+        assert node.certs.export(file.read_bytes())["certificate"]
+
+
 def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 3) as cluster, ThreadPoolExecutor(1) as pool:
         node = cluster.nodes[cluster.leader()]
