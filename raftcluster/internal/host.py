@@ -238,6 +238,8 @@ class ChosenId(bytes):
     """The joined ids of the earlier calls of its `once` block whose errors the program has caught."""
     on_outcome: Callable[..., None] | None = None
     """Tells that block how the call has ended. See `handled_errors`."""
+    on_timeout: Callable[[bytes], None] | None = None
+    """Tells that block that the call has waited in vain, and under which id to keep that."""
 
     def __new__(
         cls, request_id: bytes | bytearray | memoryview, fingerprint: bytes = NO_FINGERPRINT, handled: bytes = b""

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from raftcluster import Node, RaftclusterError, Refusal, Rejected, TryAgain, Unavailable, Worker, once
 from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import STRICT_GUARANTEES
-from raftcluster.objects import QueueFull, RateExceeded, Replicated, Table, command
+from raftcluster.objects import Queue, QueueFull, RateExceeded, Replicated, Table, command
 from raftcluster.testing import Cluster
 from tests.support.features import enabled_features, older_version
 from tests.support.helpers import PATIENCE_SECONDS, eventually
@@ -56,13 +56,16 @@ class Doors(Replicated, name="doors"):
         return self.visits[door]
 
 
+class Jobs(Queue[str], name="jobs"): ...
+
+
 def doors(host: Host) -> Doors:
     return Doors(host, deadline=PATIENCE_SECONDS)
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(1, Doors) as running:
+    with Cluster(1, Doors, Jobs) as running:
         yield running
 
 
@@ -274,6 +277,37 @@ def test_loop_may_meet_a_limit_any_number_of_times(host: Host, name: str, monkey
         for _ in range(100):
             with pytest.raises(RateExceeded):
                 doors(host).enter(name)
+
+
+def test_block_may_go_on_after_more_errors_than_a_command_could_name(host: Host, absent: Worker, name: str) -> None:
+    offline = doors(absent)
+    with once(name):
+        for _ in range(limits.OPERATION_BYTES // 16):
+            with suppress(Unavailable):
+                offline.enter(name)
+        assert doors(host).enter(name) == 1
+
+
+@pytest.mark.parametrize(
+    "get",
+    [lambda jobs: jobs.get(wait=0), lambda jobs: asyncio.run(jobs.aget(wait=0))],
+    ids=["get", "aget"],
+)
+@pytest.mark.parametrize("goes_on", [True, False])
+def test_wait_for_an_item_times_out_again_only_if_the_block_has_gone_on(
+    host: Host, name: str, get: Callable[[Jobs], object], goes_on: bool
+) -> None:
+    jobs = Jobs(host, deadline=PATIENCE_SECONDS)
+    jobs.clear()
+    with once(name):
+        assert get(jobs) is None
+        if goes_on:
+            doors(host).enter(name)
+    jobs.put("late")
+    with once(name):
+        assert (get(jobs) is None) == goes_on
+        assert doors(host).enter(name) == 1
+    assert jobs.is_ready() == goes_on
 
 
 def test_fallback_is_refused_if_another_attempt_has_applied_the_first_choice(host: Host, name: str) -> None:

@@ -7,6 +7,8 @@ attempt has got one of them applied in the meantime, the later call is refused i
 
 An error counts from the moment at which it is raised to the program. Calls that were started together, as by
 `asyncio.gather`, therefore do not name each other, and a retry runs the refused ones again.
+
+A wait that times out sends no command either. It is named in the same way, under an id for which a retry can ask.
 """
 
 from collections.abc import Iterator
@@ -18,7 +20,11 @@ from raftcluster.errors import RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal.error_classes import ID_REUSED
 from raftcluster.internal.host import ChosenId
 
+MAX_FAILURES: Final = 1_000
+"""Number of latest failures that a block names. Their ids must fit in a command, and every node looks them up."""
+
 _UNWATCHED: Final = nullcontext()
+_TIMED_OUT: Final = "timed-out"
 
 
 class _Failure(NamedTuple):
@@ -47,6 +53,7 @@ class HandledErrors:
         handled = [each for each, failure in self.failures.copy().items() if self._is_related(failure.path)]
         chosen = ChosenId(request_id, fingerprint, b"".join(handled))
         chosen.on_outcome = partial(self._record, bytes(request_id), handled)
+        chosen.on_timeout = partial(self._add, code=_TIMED_OUT)
         return chosen
 
     def _is_related(self, path: tuple[bytes, ...]) -> bool:
@@ -55,14 +62,19 @@ class HandledErrors:
     def _record(self, request_id: bytes, handled: list[bytes], error: BaseException | None, is_command: bool) -> None:
         self.failures.pop(request_id, None)  # A batch is resumed under the same id.
         if isinstance(error, Unavailable | Refusal):
-            self.failures[request_id] = _Failure(self.path, None)
+            self._add(request_id, None)
         elif is_command and error is None:
             self._forget_rejections(handled, None)
         elif is_command and isinstance(error, Rejected) and error.code != ID_REUSED:
             # A limit arrives as a plain `Rejected`. Not every rejection comes from the log, but one that does has
             # made those before it final. Without this, a loop that meets a limit would name ever more calls.
             self._forget_rejections(handled, error.code)
-            self.failures[request_id] = _Failure(self.path, error.code)
+            self._add(request_id, error.code)
+
+    def _add(self, request_id: bytes, code: str | None) -> None:
+        self.failures[request_id] = _Failure(self.path, code)
+        for oldest in list(self.failures)[:-MAX_FAILURES]:
+            self.failures.pop(oldest, None)
 
     def _forget_rejections(self, handled: list[bytes], code: str | None) -> None:
         """Stop naming the rejections with this code, or all of them if it is None.

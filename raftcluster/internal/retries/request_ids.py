@@ -35,8 +35,11 @@ class _Ids:
     A task inherits this object, but gets no ids from it after the block has ended. A forked process gets none at all.
     """
 
-    def __init__(self, id_at: Callable[[int], bytes], errors: HandledErrors | None = None) -> None:
+    def __init__(
+        self, id_at: Callable[[int], bytes], errors: HandledErrors | None = None, call_id: bytes | None = None
+    ) -> None:
         self.is_open = True
+        self.call_id = call_id
         self._id_at = id_at
         self._numbers = count(1)
         self._drawn = 0
@@ -119,7 +122,20 @@ def ids_within(call_id: bytes | None, name: str) -> AbstractContextManager[None]
     `call_id` is the request id of an API call that may propose several commands, and `name` is the name of that call.
     The first command gets `call_id` itself.
     """
-    return _drawing_from(None if call_id is None else _Ids(partial(_derive, call_id, name)))
+    return _drawing_from(None if call_id is None else _Ids(partial(_derive, call_id, name), call_id=call_id))
+
+
+def timeout_id() -> bytes | None:
+    """Return the id that has a result if the `once` block has gone on after a timeout of the running call."""
+    ids = _ids.get()
+    return None if ids is None or ids.call_id is None else _derive(ids.call_id, ".timeout", 2)
+
+
+def note_timeout() -> None:
+    """Tell the `once` block, if there is one, that the running call has waited in vain."""
+    ids = _ids.get()
+    if ids and type(ids.call_id) is ChosenId and ids.call_id.on_timeout and (kept_as := timeout_id()):
+        ids.call_id.on_timeout(bytes(kept_as))
 
 
 def run_repetition[T](first_index: int | None, work: Callable[[], T]) -> T:
