@@ -107,7 +107,14 @@ def _unwrapped(definition: Definition) -> Definition | None:
 
 @cache
 def _tree(module: str) -> ast.Module:
-    return ast.parse(inspect.getsource(import_module(module)))
+    """Return the module's syntax tree, with quoted annotations like the others."""
+    tree = ast.parse(inspect.getsource(import_module(module)))
+    for node in ast.walk(tree):
+        for part in ("annotation", "returns"):
+            match getattr(node, part, None):
+                case ast.Constant(value=str(quoted)):
+                    setattr(node, part, ast.parse(quoted, mode="eval").body)
+    return tree
 
 
 def _definitions(module: str, body: list[ast.stmt], owner: str = "") -> Iterator[Definition]:

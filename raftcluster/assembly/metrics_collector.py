@@ -65,7 +65,7 @@ class MetricsCollector:
             return generate_latest(registry)
     """
 
-    def __init__(self, *sources: Node | Service | Worker | Client) -> None:
+    def __init__(self, *sources: "Node | Service | Worker | Client") -> None:
         """Create the collector, without calling any node.
 
         Args:

@@ -61,7 +61,7 @@ class ClusterHost(ApiPart):
 
     ainvite = to_async(invite)
 
-    def join(self, invitation: str, *, dry_run: bool = False, reason: str = "") -> Joined:
+    def join(self, invitation: str, *, dry_run: bool = False, reason: str = "") -> "Joined":
         """Move this standalone host into the cluster of an invitation, with its greylist and its held mail.
 
         The cluster's settings, lists and objects replace the host's, which remain in a backup. If the join fails, the
@@ -97,7 +97,7 @@ class ClusterHost(ApiPart):
 
     arequest_certificate = to_async(request_certificate)
 
-    def import_bundle(self, folder: str | os.PathLike[str]) -> Joined:
+    def import_bundle(self, folder: str | os.PathLike[str]) -> "Joined":
         """Import the certificates that a member has issued for this host's request, and join its cluster as by `join`.
 
         The host trusts whichever cluster has written `folder`, so nobody else may be able to change it on its way.

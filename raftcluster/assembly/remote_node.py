@@ -234,7 +234,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
     def verify(
         self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None
-    ) -> VerificationReport:
+    ) -> "VerificationReport":
         """Compare the tables of all members, as `Node.verify` does."""
         from raftcluster.verification.report import VerificationReport
 
@@ -266,7 +266,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         deadline: float = limits.BACKUP_SECONDS,
         with_mail: bool = True,
         progress: Callable[[str], None] = lambda text: None,
-    ) -> Summary:
+    ) -> "Summary":
         """Write a backup, as `Node.backup` does. The file is written by this process, not by the node."""
         from raftcluster.lifecycle.backup.file import save_and_verify
 
@@ -282,13 +282,13 @@ class RemoteNode(node_calls.NodeCalls, Closing):
 
     abackup = to_async(backup)
 
-    def logs(self, since: float | None = None, *, follow: bool = False) -> Iteration[Batch]:
+    def logs(self, since: float | None = None, *, follow: bool = False) -> "Iteration[Batch]":
         """Return the mail logs of all members, merged by time, as `Node.logs` does."""
         from raftcluster.mail.maillog.remote_reading import LogCursor
 
         return RemoteIteration(LogCursor(self._client, since, follow))
 
-    def alogs(self, since: float | None = None, *, follow: bool = False) -> AsyncIteration[Batch]:
+    def alogs(self, since: float | None = None, *, follow: bool = False) -> "AsyncIteration[Batch]":
         """Return the batches of `logs`, for `async for`."""
         from raftcluster.mail.maillog.remote_reading import LogCursor
 

@@ -36,6 +36,7 @@ __lazy_modules__ = ["raftcluster.calls.remote_stream"]
 
 import inspect
 import os
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import cache, update_wrapper, wraps
 from keyword import iskeyword
@@ -53,6 +54,7 @@ from raftcluster.calls.remote_stream import (
     listing,
 )
 from raftcluster.codec import Value
+from raftcluster.internal.annotations import signature_of
 from raftcluster.internal.offers import OfferOptions, offer_of
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.records import Decoder, decoder
@@ -278,7 +280,7 @@ def _asyncio_name(method: str) -> str:
 
 def result_type(api: Run) -> Any:
     """Return the annotated type of the result of `api`. Its parameters may have types that are not imported."""
-    only_result = SimpleNamespace(__annotations__={"return": api.__annotations__["return"]})
+    only_result = SimpleNamespace(__annotations__={"return": get_annotations(api, format=Format.STRING)["return"]})
     return get_type_hints(only_result, inspect.unwrap(api).__globals__)["return"]
 
 
@@ -357,7 +359,7 @@ def _binder(api: Callable[..., object], *, as_given: bool = False) -> _Binder:
         # Binding is slow, but its success depends only on the argument pattern, and an application uses few patterns.
         pattern = (len(arguments), *more)
         if pattern not in accepted:
-            inspect.signature(api).bind(None, *arguments, **more)
+            signature_of(api).bind(None, *arguments, **more)
             if len(accepted) < _MAX_CACHED_PATTERNS:
                 accepted.add(pattern)
         given = dict(zip(positional, arguments, strict=False), **more)

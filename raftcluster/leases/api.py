@@ -119,7 +119,7 @@ class Leases:
         )
 
     @offered(right="read", workers=True)  # The groups may list the leases, but not read their table.
-    def list(self, *, consistency: Consistency = "linearizable") -> list[Tenure]:
+    def list(self, *, consistency: Consistency = "linearizable") -> "list[Tenure]":
         """Return the leases that are currently held, sorted by name.
 
         The list includes released and expired leases whose `at_least` has not elapsed yet.

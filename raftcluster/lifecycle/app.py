@@ -17,6 +17,7 @@ from typing import Any, Final, cast
 
 from raftcluster.errors import Rejected
 from raftcluster.extension import Extension
+from raftcluster.internal.annotations import signature_of
 from raftcluster.internal.arguments import invalid
 from raftcluster.lifecycle.app_module import import_app_module
 from raftcluster.machine import REQUIRED
@@ -37,7 +38,7 @@ def expands_app[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     The function itself therefore never sees an `app`. A `product` or `features` that the caller gives overrides the
     application's, whereas the caller's `machines` and `extensions` are added.
     """
-    parameters = inspect.signature(function).parameters
+    parameters = signature_of(function).parameters
     accepts_all = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
     keys = [key for key in KEYS if accepts_all or key in parameters]
 

@@ -123,7 +123,7 @@ class CoreNodeApi(Closing):
         def _backup_content(self, *, consistency: Consistency, deadline: float, with_mail: bool) -> Iterator[bytes]: ...
         def _save_backup(
             self, path: str | os.PathLike[str], content: Iterable[bytes], progress: Callable[[str], None]
-        ) -> Summary: ...
+        ) -> "Summary": ...
 
     @offered(waits="seconds")
     def wait_ready(self, seconds: float) -> None:
@@ -495,7 +495,7 @@ class CoreNodeApi(Closing):
 
     def verify(
         self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None
-    ) -> VerificationReport:
+    ) -> "VerificationReport":
         """Compare the tables of all members at the same log index, and have each member read back its stored data.
 
         The nodes keep working during the verification. A million rows take a few seconds. If the cluster holds mail,
@@ -538,7 +538,7 @@ class CoreNodeApi(Closing):
         deadline: float = limits.BACKUP_SECONDS,
         with_mail: bool = True,
         progress: Callable[[str], None] = lambda text: None,
-    ) -> Summary:
+    ) -> "Summary":
         """Write the state of the whole cluster to a new file, and read the file back to check it.
 
         The node keeps working during the backup. The file contains none of the cluster's private keys.

@@ -140,7 +140,7 @@ class Notifications:
     @offered(right="read", workers=True)
     def list(
         self, *, after: int = 0, acknowledged: bool = False, consistency: Consistency = "linearizable"
-    ) -> list[Notification]:
+    ) -> "list[Notification]":
         """Return the unacknowledged notifications, oldest first.
 
         Args:

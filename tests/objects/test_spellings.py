@@ -50,7 +50,7 @@ class Message:
         HAM = 1
 
     body: bytes
-    kind: "Kind"  # noqa: UP037
+    kind: "Kind"
     bytes: int = 0
     date: date | None = None
 
@@ -79,7 +79,7 @@ def test_method_or_default_does_not_hide_the_type_of_its_name():
 def test_class_may_name_a_type_that_follows_it_in_a_function():
     class Early(Replicated, name="early"):
         @read
-        def echo(self, first: Late, second: "Late") -> list[Late]:  # noqa: UP037
+        def echo(self, first: Late, second: "Late") -> list[Late]:
             return [first, second]
 
     @dataclass

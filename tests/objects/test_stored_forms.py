@@ -148,7 +148,7 @@ def test_field_whose_default_hid_its_type_keeps_its_released_signature():
 
 
 class Options(TypedDict):
-    note: "NotRequired[str]"  # noqa: UP037 - Python overlooks it in quotes.
+    note: "NotRequired[str]"
 
 
 @dataclass

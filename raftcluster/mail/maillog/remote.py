@@ -43,7 +43,7 @@ class RemoteMailLog(ApiPart, MailLog):
         aflush = to_async(MailLog.flush)
         astatus = to_async(MailLog.status)
 
-    def read(self, since: float = 0.0) -> Iterator[MailLogEntry]:
+    def read(self, since: float = 0.0) -> "Iterator[MailLogEntry]":
         """Yield the node's own entries, oldest first, as `MailLog.read` does."""
         with RemoteIteration(LogCursor(self._client, since, follow=False, own_only=True)) as batches:
             for batch in batches:

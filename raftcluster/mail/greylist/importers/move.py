@@ -58,7 +58,7 @@ class _Origin(TypedDict):
 
 
 def move_in(
-    greylist: Greylist,
+    greylist: "Greylist",
     predecessor: str,
     *sources: str | os.PathLike[str],
     config: str | os.PathLike[str] | None = None,
