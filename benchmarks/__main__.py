@@ -3,8 +3,6 @@
 It compares single checks, concurrent checks and lists, both on a node and from a worker process.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

@@ -3,8 +3,6 @@
 It prints a table in Markdown. benchmarks/README.md has the method.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 This module needs only the standard library, so that it can report what is missing before an import fails.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -4,8 +4,6 @@ benchmarks/README.md has the method. The exit code is 1 if raftcluster has faile
 or if another system could not be measured at all. It is 3 if something is not installed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

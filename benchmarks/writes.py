@@ -1,7 +1,5 @@
 """The measurement of a plain `python -m benchmarks`: greylist writes on three local nodes, with only the library."""
 
-from __future__ import annotations
-
 import os
 import platform
 import signal

@@ -1,7 +1,5 @@
 """Commands about the program itself: `version` and `completion`."""
 
-from __future__ import annotations
-
 import platform
 
 import click

@@ -1,7 +1,5 @@
 """The `--app MODULE:NAME` option, which loads an application's state machines and extensions."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

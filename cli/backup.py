@@ -1,7 +1,5 @@
 """The `backup`, `restore` and `recover` commands."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout

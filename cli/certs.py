@@ -1,7 +1,5 @@
 """`raftcluster certs`: certificate generations, and joining by files when there is no network path."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import time

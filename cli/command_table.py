@@ -1,7 +1,5 @@
 """The table of top-level commands. With it, the CLI imports a command's module only when it is needed."""
 
-from __future__ import annotations
-
 from collections import UserDict
 from importlib import import_module
 from typing import Any, Final

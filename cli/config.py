@@ -1,7 +1,5 @@
 """`raftcluster config`: the cluster-wide configuration."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

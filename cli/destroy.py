@@ -1,7 +1,5 @@
 """`raftcluster destroy`: destroys the cluster or this host's node, and waits until the node is completely removed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO

@@ -1,7 +1,5 @@
 """Formats the plans that `raftcluster destroy` shows before it deletes anything."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby

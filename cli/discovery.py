@@ -1,7 +1,5 @@
 """Commands that find and check prospective nodes: `discover`, `inspect` and `preflight`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import wraps

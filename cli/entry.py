@@ -4,8 +4,6 @@ The kernel discards a signal for PID 1 unless that process has a handler, so a c
 module therefore imports as little as possible. A program that calls `raftcluster.cli.main.main` does not come here.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """`raftcluster files`: Postfix tables shared by all mail hosts."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import tempfile

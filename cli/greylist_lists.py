@@ -1,7 +1,5 @@
 """`raftcluster greylist lists`: allowlists and other exceptions, edited individually or imported from files."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from functools import partial

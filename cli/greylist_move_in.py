@@ -1,7 +1,5 @@
 """`raftcluster greylist move-in`: migration from another greylister."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

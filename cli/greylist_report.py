@@ -1,7 +1,5 @@
 """`raftcluster greylist report`: a summary of the mail that greylisting stopped or delayed."""
 
-from __future__ import annotations
-
 import os
 import stat
 import time

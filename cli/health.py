@@ -1,7 +1,5 @@
 """`raftcluster health`: a check plugin for Nagios, Icinga and compatible monitoring systems."""
 
-from __future__ import annotations
-
 import click
 
 import raftcluster

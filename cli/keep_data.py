@@ -1,7 +1,5 @@
 """`raftcluster destroy --keep-data`: makes each member, or only this host, a cluster of one."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

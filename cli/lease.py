@@ -1,7 +1,5 @@
 """`raftcluster lease`: the leases that let a job run on one node at a time."""
 
-from __future__ import annotations
-
 import click
 
 from raftcluster.cli import output

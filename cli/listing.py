@@ -3,8 +3,6 @@
 A page is formatted column by column and written in one piece. Doing either for each row costs several times as much.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Sized
 from itertools import chain

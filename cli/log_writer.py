@@ -4,8 +4,6 @@ Standard error may be a file on a hung disk, or a pipe that nobody reads. So the
 an `--app`, go through the library's queue.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Parsers for clients and mail addresses as pasted from other commands, Postfix's log or mail programs."""
 
-from __future__ import annotations
-
 import re
 
 import click

@@ -1,7 +1,5 @@
 """The `raftcluster` command. Its subcommands only parse arguments and print results; the library does the work."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Commands that manage cluster members and invitations: `invite`, `members` and `tokens`."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Mapping

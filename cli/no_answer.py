@@ -1,7 +1,5 @@
 """Diagnostics for a node that does not answer a status request, shared by `status` and `health`."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

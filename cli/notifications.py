@@ -1,7 +1,5 @@
 """`raftcluster notifications`: messages from the nodes to their operators."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import click

@@ -1,7 +1,5 @@
 """Output of results: tables for people, JSON for programs. On a terminal, rich draws the tables, if installed."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """`raftcluster postfix`: prints the Postfix settings that a site needs, and finds settings that break a feature."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Mapping

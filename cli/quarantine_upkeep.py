@@ -1,7 +1,5 @@
 """Bulk operations for `raftcluster quarantine`, which affect many messages and therefore ask for confirmation."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

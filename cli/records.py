@@ -1,7 +1,5 @@
 """Commands that show past activity: `events`, `audit` and `logs` (the mail log)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """`raftcluster serve`: runs a node in the foreground, with its policy server and its sockets."""
 
-from __future__ import annotations
-
 import logging
 import os
 import platform

@@ -1,7 +1,5 @@
 """`serve` for the child process of a `ServiceProcess`, which gets its settings from its parent instead of options."""
 
-from __future__ import annotations
-
 from raftcluster.assembly.service_child import ServiceChild
 from raftcluster.cli.log_writer import LogWriter
 from raftcluster.cli.serve import prepare_process

@@ -1,7 +1,5 @@
 """`raftcluster status`: the node's view of the cluster, and what to do if something is wrong."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
 from datetime import timedelta

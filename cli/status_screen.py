@@ -1,7 +1,5 @@
 """The terminal view of `status --watch`: a single screen that is redrawn in place and survives node restarts."""
 
-from __future__ import annotations
-
 # Only --watch needs these.
 __lazy_modules__ = ["shutil", "textwrap"]
 

@@ -3,8 +3,6 @@
 The teardown may delete the installed software itself, so nothing is imported inside the functions.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

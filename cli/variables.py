@@ -1,7 +1,5 @@
 """Detection of mistakes in the environment variables of `serve`, which would otherwise be silently ignored."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Collection, Mapping, Sequence

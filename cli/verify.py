@@ -1,7 +1,5 @@
 """`raftcluster verify`: compares the replicas of all members and checks their stored data."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

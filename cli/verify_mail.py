@@ -1,7 +1,5 @@
 """Printing of the `raftcluster verify` results for held mail."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

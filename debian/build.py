@@ -5,8 +5,6 @@ network. The build fills the installation's paths into the maintainer scripts be
 man page for each command, and the manual as Markdown.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import os

@@ -5,8 +5,6 @@ The cluster is made with the commands that an administrator uses: `init`, `invit
 senders keep all policy servers busy. The exit code is 0 if everything that the last lines promise was observed.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -10,8 +10,6 @@ No error belongs to two of these classes, and what a class says holds for all it
 what it is about, and its `remedy` suggests a fix.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 SAME_ID = "ask again with the same request id"

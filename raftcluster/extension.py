@@ -15,8 +15,6 @@
 An extension overrides the hooks of `Extension` that it needs. docs/python/extensions.md is the guide.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.objects.handle"]
 
 import threading

@@ -1,7 +1,5 @@
 """Protocols for replicated state machines and their tables. `StateMachine` describes the contract."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 

@@ -11,8 +11,6 @@ that name:
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

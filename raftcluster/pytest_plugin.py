@@ -3,8 +3,6 @@
 pytest loads this module wherever raftcluster is installed, so it imports the library only when a test uses the fixture.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any

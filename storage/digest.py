@@ -5,8 +5,6 @@ one key in 256. A changed row therefore changes the digest of one range, and a m
 Nodes locate the few rows that differ by exchanging about 50 bytes per 256 rows.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from struct import Struct

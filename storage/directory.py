@@ -28,8 +28,6 @@ Node extensions may add folders of their own. `node_names` tells the node's entr
 Directories are created with mode 0700 and files with 0600, because some of the files are private keys.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -4,8 +4,6 @@ LMDB files are not meant to grow into the last `DISK_RESERVE_BYTES` of a disk. A
 working within that reserve, so the log may use most of it.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -12,8 +12,6 @@
 A transaction is durable once it commits: LMDB writes the pages, calls fdatasync, and writes the root page with O_DSYNC.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

@@ -5,8 +5,6 @@ disk, so the checkpoint thread does it in small slices between its other work. R
 filter stays in use until its replacement is complete.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ therefore saves the rows of each `RecordedFiles.table` alongside the old data, i
 old tables.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path

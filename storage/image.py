@@ -5,8 +5,6 @@ be ahead of the store's reader by one unit that is durable but not yet released.
 same changes twice gives the same tables.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence

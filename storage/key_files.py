@@ -10,8 +10,6 @@ These files are only a cache and are not fsynced. If one is missing or does not 
 read.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from contextlib import suppress

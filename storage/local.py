@@ -1,7 +1,5 @@
 """Storage for node-local values, which never appear in the log, a snapshot or a backup."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from itertools import takewhile

@@ -13,8 +13,6 @@ preallocates segments by filling them with zeros.
 **Failed disk.** No further ticket becomes durable, and queued records are dropped.
 """
 
-from __future__ import annotations
-
 import errno
 import inspect
 import os

@@ -16,8 +16,6 @@ next chunk, so it cannot mistake part of the tables for the whole. Neither elaps
 a read.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator

@@ -1,7 +1,5 @@
 """Restores restrictive file modes in a data directory after another tool has loosened them."""
 
-from __future__ import annotations
-
 import shlex
 import stat
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ also crash or loop on a page with bad offsets. This module therefore walks the f
 file is safe to open. It only understands the LMDB 0.9 format on a 64-bit, little-endian host.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ After a reboot the page cache is empty, so every lookup waits for the disk. Read
 faster than fetching its pages one at a time.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -11,8 +11,6 @@ All of this is only a hint to the kernel. The module understands the LMDB 0.9 fo
 that it does not recognize. The rows always come from LMDB.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import struct

@@ -8,8 +8,6 @@ The content is therefore split into *parts*, each starting on a sector boundary.
 changed part fits into one sector. Otherwise it is replaced.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence

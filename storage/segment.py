@@ -27,8 +27,6 @@ The following kinds of damage cannot be distinguished from a torn write:
 * The end of a segment is zeroed entirely.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ paid off in small slices, spread over the time until the next unit is expected. 
 follows the rate of changes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal import limits

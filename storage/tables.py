@@ -26,8 +26,6 @@ been consumed, so it completes with False. Within the disk reserve, a unit must 
 empty commit is made first to make all of them usable.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

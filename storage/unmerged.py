@@ -6,8 +6,6 @@ A part is deleted once the cluster has committed its batches, so the folder is a
 The parts of all extensions are numbered alike and merged in turns, so that a small table does not wait for a large one.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

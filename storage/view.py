@@ -1,7 +1,5 @@
 """A read-only view of one durable state of the tables and their runs, backed by an LMDB read transaction."""
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping

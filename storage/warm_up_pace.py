@@ -5,8 +5,6 @@ every reader wait. Unless the node is idle, reads and bytes per second are there
 typical volume allows.
 """
 
-from __future__ import annotations
-
 import resource
 import time
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Hypothesis has two profiles: `default` for every run, and `fuzz` for `./run nigh
 to the engine is taken back before the next test runs in the same process.
 """
 
-from __future__ import annotations
-
 import _socket
 import gc
 import getpass

@@ -3,8 +3,6 @@
 Only Python is measured: neither the C extension, nor what a process has run before it was killed.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ virtual environment of the oldest supported Python, with only the extra `test`. 
 and has only the programs that every Debian has, which do not include a compiler.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Handling of incoming connections: authenticate the peer, exchange hellos, and run the requested service."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping

@@ -14,8 +14,6 @@ after the request's signature is verified.
 These functions keep no state, and may be called from any thread. Those that take `at` default to the current time.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import datetime

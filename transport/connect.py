@@ -4,8 +4,6 @@ The `origin` argument is the preferred source host, which is normally the host t
 `sockets.dial` for how it is used. A running node passes its `MemberResolver.addresses` as `resolve`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -5,8 +5,6 @@ same time, busy hosts miss their handshake deadlines, and the retries keep them 
 connect two observers and carry no entries, so an observer spaces out its dials to other observers: each waits its turn.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection
 from typing import Final

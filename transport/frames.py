@@ -5,8 +5,6 @@ On a new connection, a frame is limited to `HELLO_BYTES` and its containers to `
 allocated for it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final

@@ -7,8 +7,6 @@
 4. While the service starts over in a new process, the sticky bit of its socket files tells new clients to wait.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import stat

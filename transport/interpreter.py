@@ -6,8 +6,6 @@ One child signs certificates (`mint.py`), and another runs the node of a `Servic
 isolated mode it does not find packages that were installed with `pip install --target` or `--user`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Final

@@ -3,8 +3,6 @@
 Messages are dicts. Control frames are lists: `[PING, stamp]`, `[PONG, stamp]`, `[RELINK]`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import deque

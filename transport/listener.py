@@ -6,8 +6,6 @@ A stalled peer cannot lock others out. When all slots are taken, the oldest hand
 address does not delay the others.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import threading

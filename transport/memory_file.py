@@ -5,8 +5,6 @@ host has them. This module therefore uses the kernel's numeric values, which are
 looks up the function in the host's C library.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -13,8 +13,6 @@ Python cannot guarantee that a key is overwritten in memory. What we do guarante
 and that the process is gone.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

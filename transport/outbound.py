@@ -4,8 +4,6 @@ These servers send no acknowledgments. The only sign that a server has read ever
 `finish`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The transport's interface, `Links`, and the addresses, identities, peers and events that it uses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ connection does not trigger another dial. A peer's request for a new link is als
 already has the peer's newer certificate.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

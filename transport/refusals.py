@@ -1,7 +1,5 @@
 """Refused connections: the reasons, the error class, and their counts."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -8,8 +8,6 @@ A lookup cannot be interrupted, and a silent name server blocks it for longer th
 on their own threads, at most one for each name.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Collection, Iterable, Mapping

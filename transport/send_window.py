@@ -9,8 +9,6 @@ For example, if a path carries 1 MB/s and has a round-trip time of 30 ms, the pe
 in flight, 30 kB are on the wire, and the other 50 kB are queued for 50 ms. This module does no I/O.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final, NamedTuple

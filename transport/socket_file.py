@@ -4,8 +4,6 @@ A listener whose file is gone gets no error; it just stops receiving clients. It
 second, and switches to a new listener if necessary.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Socket creation and name resolution. This is the only module in the package that imports `socket`."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """A blocking connection with deadlines, for handshakes, joining, snapshots and other one-off exchanges."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import deque

@@ -22,8 +22,6 @@ hello, read through the channel, proves that the certificate was accepted.
 This module also sets up TLS for the web server and for connections to external servers. Both allow TLS 1.2.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

@@ -1,7 +1,5 @@
 """The credentials and members that this node currently accepts, shared by all of the transport's threads."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

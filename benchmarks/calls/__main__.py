@@ -1,7 +1,5 @@
 """Times every public call and command, at a usual size and at ten times that. benchmarks/README.md has the method."""
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import sys

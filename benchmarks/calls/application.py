@@ -1,7 +1,5 @@
 """The ready-made objects that the nodes of the benchmark run."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.objects import Counter, Dict, Queue, RateLimit, Replicated, Set

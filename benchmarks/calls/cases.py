@@ -3,8 +3,6 @@
 A case is a function that draws the arguments for one call. It is not timed, so it may prepare what the call uses up.
 """
 
-from __future__ import annotations
-
 import inspect
 import io
 import time

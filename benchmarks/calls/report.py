@@ -1,7 +1,5 @@
 """The ratios of one run, and their targets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

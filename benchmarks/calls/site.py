@@ -1,7 +1,5 @@
 """A cluster of three nodes with data of every kind, from which the cases draw their arguments."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,7 +1,5 @@
 """The ways to time a call."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

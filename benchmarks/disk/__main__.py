@@ -5,8 +5,6 @@
 Run it as root. FOLDER keeps the prepared tables and the nodes' logs. Several measurements can use it at the same time.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import json

@@ -1,7 +1,5 @@
 """Checks that arrive at random times, whether or not earlier ones have been answered."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

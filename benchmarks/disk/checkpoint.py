@@ -1,7 +1,5 @@
 """Reads from outside how much work a node has put off, as of its last checkpoint."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import NamedTuple

@@ -6,8 +6,6 @@ that was filled before. Larger generations share more of the table's pages, but 
 so let nothing else write meanwhile.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Iterator, Sequence

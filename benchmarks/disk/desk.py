@@ -1,7 +1,5 @@
 """Measures how soon the help desk shows a waiting mail, at hosts whose mail logs are full."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from random import Random

@@ -1,7 +1,5 @@
 """Measures the bytes of a whole merge for each key, for the rates at which one would have to wait hours for it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

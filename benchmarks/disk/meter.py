@@ -1,7 +1,5 @@
 """Watches the hosts under their load, and prints the figures. Each is that of the host where it is highest."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence

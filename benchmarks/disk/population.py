@@ -4,8 +4,6 @@ The shares are those of docs/cluster/install.md. The lowest numbers have expired
 third waits for a retry, and the others have passed. Higher numbers than those of the site are new mail.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

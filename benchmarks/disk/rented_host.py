@@ -1,7 +1,5 @@
 """A host with a disk of its own, at which the kernel counts, and with the limits of a rented machine."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

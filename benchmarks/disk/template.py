@@ -4,8 +4,6 @@ The rows are inserted in random order. As after months of mail, the pages are th
 neighbours by key lie far apart in the file. The expiry index counts all keys, but has only those of the expired hour.
 """
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 import time

@@ -6,8 +6,6 @@ FOLDER keeps the filled data directory for later runs, which work on a copy. The
 Without it, the run goes on with the site that the last run has left.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import tempfile

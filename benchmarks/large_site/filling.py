@@ -1,7 +1,5 @@
 """The data directory of the site's first host, filled by greylist checks."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """One host of the site: a `serve` process, and what is seen of it from outside."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """What happens to the hosts of a site while mail arrives, and how long it takes."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The site has `on_unavailable=pass`. So a deferral was decided by the cluster, and a pass was not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -3,8 +3,6 @@
 Exits with 0 if every check wrote a record, 1 if not, 2 for wrong arguments, and 130 if interrupted.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

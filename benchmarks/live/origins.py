@@ -1,7 +1,5 @@
 """The benchmarks' mail, moved to addresses and names that no real mail has."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

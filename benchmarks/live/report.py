@@ -1,7 +1,5 @@
 """The progress lines and the summary of a run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

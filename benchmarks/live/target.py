@@ -1,7 +1,5 @@
 """The address of a policy server, and the trial checks that show whether it can be measured."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Replay a seeded day of mail to raftcluster and to postgrey, and print a Markdown table."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

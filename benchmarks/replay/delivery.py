@@ -3,8 +3,6 @@
 It makes a policy request for each attempt, in the order of virtual time, until the message passes or is given up.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The figures of the measured day, and the targets."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial

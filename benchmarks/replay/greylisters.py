@@ -1,7 +1,5 @@
 """The two policy servers, each with its defaults, on loopback and in virtual time."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

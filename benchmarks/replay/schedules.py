@@ -3,8 +3,6 @@
 README.md in this folder names the sources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import count
 from random import Random

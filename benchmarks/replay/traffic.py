@@ -3,8 +3,6 @@
 Every number here is an assumption unless a comment names its source. Addresses and names only appear inside requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Network
 from itertools import chain, count, takewhile

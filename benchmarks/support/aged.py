@@ -7,8 +7,6 @@ Some records have expired and are all due, so the nodes remove them at their fas
 measured. The other records are not in the expiry index.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -3,8 +3,6 @@
 As a script, it reads the arguments of `create` as a JSON object from its standard input.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compiles the benchmarks' Go programs, against Debian's packaged libraries."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from functools import cache

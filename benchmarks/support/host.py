@@ -1,7 +1,5 @@
 """The facts of this machine on which the figures depend. This module needs only the standard library."""
 
-from __future__ import annotations
-
 import os
 import platform
 import statistics

@@ -1,7 +1,5 @@
 """Percentiles of the latencies that the load clients report."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

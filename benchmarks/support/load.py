@@ -4,8 +4,6 @@ The warm-up is thrown away. After it, every check that is answered within the me
 that its caller saw.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

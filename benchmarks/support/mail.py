@@ -10,8 +10,6 @@ so new triplets never run out. Clients recur, but no greylist allows them for th
 `throughput/moved_site.py` draws other origins for the same streams.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Builds the small libraries that benchmarks and tests put into LD_PRELOAD."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from functools import cache

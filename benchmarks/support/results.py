@@ -1,7 +1,5 @@
 """The samples of a run and the facts of its machine, as a file that is rewritten after each sample."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

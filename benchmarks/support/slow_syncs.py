@@ -1,7 +1,5 @@
 """Imitates a slower disk for a program and its children, by preloading `slow_syncs.c`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from benchmarks.support import preloading

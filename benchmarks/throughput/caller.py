@@ -12,8 +12,6 @@ Its argument says how the callers ask: `submit`, `check`, `acheck` or `check_man
 writes no mail log either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -3,8 +3,6 @@
 A case whose name begins with `base-` runs the code of another checkout, the baseline. Such cases are not published.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ The mix is an assumption, not a measurement. `_KINDS` has the shares of the kind
 those in `benchmarks.support.mail`, so every other attempt repeats an earlier mail here, too.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Publication of a run: which figures go onto which page, and when a run must not be published."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The table of a run, in Markdown, for the terminal and for publication."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

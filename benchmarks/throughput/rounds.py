@@ -4,8 +4,6 @@ Only one system runs at a time, because its background work would be charged to 
 order, so that a drift of the machine favours no system.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import traceback

@@ -1,7 +1,5 @@
 """The short tables and sentences of the page on performance, in Markdown."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from benchmarks.support.results import Results, Row

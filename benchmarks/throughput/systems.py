@@ -1,7 +1,5 @@
 """What the system of a case needs to run, and which of its failures make the run fail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any, Final

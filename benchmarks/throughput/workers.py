@@ -3,8 +3,6 @@
 Its argument is a `Load` as JSON. It prints "begin", "end" and the result, as `benchmarks.throughput.caller` does.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import sys

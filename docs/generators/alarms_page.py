@@ -1,7 +1,5 @@
 """The generator of docs/reference/alarms.md, which it makes from the catalogue of alarms."""
 
-from __future__ import annotations
-
 from inspect import cleandoc
 
 from raftcluster.node.alarms.catalogue import TOPICS, AlarmKind

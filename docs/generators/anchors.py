@@ -1,7 +1,5 @@
 """The anchors of headings as GitHub makes them, so that one link works in the repository and in the site."""
 
-from __future__ import annotations
-
 import re
 
 

@@ -4,8 +4,6 @@ mkdocs-click 0.9 would run the lines of each example together, and repeat the sh
 also works only within the site, whereas the Debian package has the manual as Markdown.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections import Counter

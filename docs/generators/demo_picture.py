@@ -3,8 +3,6 @@
 Run it as `python -m docs.generators.demo_picture --write`.
 """
 
-from __future__ import annotations
-
 import os
 import pty
 import re

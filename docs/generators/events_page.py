@@ -1,7 +1,5 @@
 """The generator of docs/reference/events.md, which it makes from the catalogue of events."""
 
-from __future__ import annotations
-
 from tests.support.checkout import ROOT
 from tests.support.program import EVENT_KINDS
 

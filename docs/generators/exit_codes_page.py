@@ -1,7 +1,5 @@
 """The generator of docs/reference/exit-codes.md, which it makes from the classes of errors."""
 
-from __future__ import annotations
-
 from raftcluster import errors
 from raftcluster.errors import RaftclusterError
 from tests.support.checkout import ROOT

@@ -1,7 +1,5 @@
 """The generator of the configuration's table in docs/reference/limits.md. The rest of that page is written by hand."""
 
-from __future__ import annotations
-
 import re
 
 from raftcluster.config import limits, machine, rules

@@ -1,7 +1,5 @@
 """The generator of docs/reference/mail-log.md, which it makes from the code of the mail log."""
 
-from __future__ import annotations
-
 from docs.generators.settings_page import meanings
 from raftcluster.mail.greylist.reasons import REASONS
 from raftcluster.mail.maillog import formats

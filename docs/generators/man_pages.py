@@ -5,8 +5,6 @@ The pages are not kept in the repository. `./run deb` puts them into the Debian 
 click-man 0.6 would cut most summaries off after 45 characters, and reflow the examples, which then cannot be copied.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

@@ -3,8 +3,6 @@
 A scrape would not do, because it shows no labels for a metric that has no samples.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

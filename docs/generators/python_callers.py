@@ -1,7 +1,5 @@
 """Tells who may make a call of the Python reference, from the tables that the node's sockets use."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from raftcluster import Client

@@ -4,8 +4,6 @@ A section is a line such as `Args:`, followed by indented lines. In `Args:`, `At
 begins with `name: `, and its further lines are indented more.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ mkdocstrings works only within the site, whereas the Debian package has the manu
 signature for a wrapped function such as `join`, and cannot tell which calls a `Worker` or a `Client` may make.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

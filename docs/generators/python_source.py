@@ -4,8 +4,6 @@ The source is read, not the objects: their `repr` has addresses and differs betw
 lost the docstrings of their fields.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import inspect

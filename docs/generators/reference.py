@@ -5,8 +5,6 @@ Python names, are ignored by git. The site and the Debian package write all of t
 docs/site/contents.py says how a committed page links to a long one.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from docs.generators import (

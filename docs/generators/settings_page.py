@@ -1,7 +1,5 @@
 """The generator of docs/reference/settings.md, which it makes from the code."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import textwrap

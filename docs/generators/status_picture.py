@@ -4,8 +4,6 @@ It sends generated mail to three real nodes for the five minutes that the page's
 installs Chromium and Playwright.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The systemd unit for a program that pip has installed. It is made like the units of `setup` and of the package."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

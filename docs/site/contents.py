@@ -10,8 +10,6 @@ has the same text in its docstrings, and names the generated page in the link's 
 The site and the package have the generated pages, so there the link leads to the page in its title.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

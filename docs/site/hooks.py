@@ -4,8 +4,6 @@ A link that leaves docs/ has no public address to lead to. So the file behind it
 repository/: a Markdown file as it is, a source file as one block of code, and a folder as a list.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import posixpath

@@ -5,8 +5,6 @@ client.config.set("antispam/threshold", 5, reason="holiday wave")
 token = client.members.invite("mx2")
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal

@@ -4,8 +4,6 @@
 invitation does not hold up any mail.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Callable, Mapping

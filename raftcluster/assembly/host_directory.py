@@ -1,7 +1,5 @@
 """The operations of `lifecycle` that a service applies to its own data directory, bound to its application."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.assembly",
     "raftcluster.lifecycle",

@@ -4,8 +4,6 @@ Reads are linearizable, so a lagging node never mistakes an outdated value for t
 errors of `Client`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The node's modules are imported only for a node in this process, because a worker's process has no other use for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

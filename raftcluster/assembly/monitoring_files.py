@@ -1,7 +1,5 @@
 """The files for Prometheus and Grafana, with the rules and panels of the core and of the mail features."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 from raftcluster.mail.greylist import panels as greylist

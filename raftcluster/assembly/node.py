@@ -9,8 +9,6 @@ loggers, but its dependencies use their own, such as aiosmtpd's "mail.log". In a
 raise `Rejected`, and `close` does nothing.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.hosts.firewall.nft",
     "raftcluster.lifecycle.forming.roster",

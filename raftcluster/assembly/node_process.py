@@ -1,7 +1,5 @@
 """The parent's handle of the child process of a `ServiceProcess`: its start, its reports and its end."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -1,7 +1,5 @@
 """The functions that work on a data directory without a running node, bound to the mail extensions."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import wraps

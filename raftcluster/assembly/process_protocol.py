@@ -19,8 +19,6 @@ ways are not as exact: the end of a pipe stays open in the program's forks, and 
 thread that started the child exits.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

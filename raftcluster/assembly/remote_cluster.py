@@ -1,7 +1,5 @@
 """`Client.cluster`, and its calls. `cluster_steps` executes them, and only the control socket offers them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

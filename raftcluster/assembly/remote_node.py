@@ -3,8 +3,6 @@
 The parts are imported on first use, because a command such as `raftcluster health` spends most of its time on imports.
 """
 
-from __future__ import annotations
-
 # Most commands use neither. A worker gets the first with its parts, and needs the second only in annotations.
 __lazy_modules__ = ["raftcluster.internal.waiting.leaders", "raftcluster.status"]
 

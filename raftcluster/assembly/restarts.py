@@ -5,8 +5,6 @@ if the operation has failed. `transport.handover` keeps the clients waiting mean
 operation is either repeatable or completed by the next start, and the rules for the port follow from the node's tables.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait

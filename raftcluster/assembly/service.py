@@ -1,7 +1,5 @@
 """`Service`: a node with its policy server and its sockets. It is what `raftcluster serve` runs."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.assembly.cluster_steps",
     "raftcluster.assembly.operations",

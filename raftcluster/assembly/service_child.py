@@ -1,7 +1,5 @@
 """The child process of a `ServiceProcess`: runs a `Service` for as long as the parent wants it and exists."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import logging

@@ -3,8 +3,6 @@
 `node_process` starts and follows the child, `service_child` runs in it, and `process_protocol` is what they exchange.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -12,8 +12,6 @@ effect only once. The exceptions are `quarantine.release`, `quarantine.release_m
 which cannot be retried and raise `OutcomeUnknown`.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Literal, NoReturn
 

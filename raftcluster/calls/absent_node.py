@@ -1,7 +1,5 @@
 """Advice for a caller that finds no node at a socket path, based on what is there instead."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

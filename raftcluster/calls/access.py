@@ -12,8 +12,6 @@ use up the owner's connections. Each `Call` names the right that it needs:
 The keys in which raftcluster stores its own data need the same right as their dedicated calls; see `server.key_rights`.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -30,8 +30,6 @@ Clients import the API's module too. So that they start quickly, it lists in `__
 its methods use.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.calls.remote_stream"]
 
 import inspect

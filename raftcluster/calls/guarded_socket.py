@@ -4,8 +4,6 @@ At any time, the application may fork, close all of its descriptors to daemonize
 or let gevent or eventlet monkey-patch the standard library.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import select

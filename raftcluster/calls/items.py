@@ -1,7 +1,5 @@
 """The node's side of a stream whose items come from an iterable."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Recognizes the mail-related calls, so that a node without mail can explain why it lacks them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _FEATURE_OF_CALLS: Final = {

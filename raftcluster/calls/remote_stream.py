@@ -6,8 +6,6 @@ resumes at its position, and yields each item only once. Other streams are retri
 not delivered anything yet. A position is valid only in its cluster, so in another one the stream raises `FellBehind`.
 """
 
-from __future__ import annotations
-
 import math
 import time
 import weakref

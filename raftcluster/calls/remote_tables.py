@@ -9,8 +9,6 @@ The function runs once for each distinct `get` or `scan`, plus once more, so it 
 the cluster time of the first run; otherwise, a function that derives its keys from the time would never finish.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from raftcluster.codec import Value

@@ -1,7 +1,5 @@
 """Wakes a worker's queued waiters, such as those for a lease, when the node reports a state machine change."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Awaitable, Callable

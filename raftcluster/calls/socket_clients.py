@@ -1,7 +1,5 @@
 """How a `Worker` and a `Client` connect to their node, which is all that sets the two apart."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The path of a node's Unix socket, which an application may name directly or by the node's data directory."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

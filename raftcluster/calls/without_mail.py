@@ -1,7 +1,5 @@
 """The error for using a mail feature in a cluster without mail. It can be raised without loading the mail code."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.errors import Refusal

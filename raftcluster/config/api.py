@@ -3,8 +3,6 @@
 See `Config` for keys and errors.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.config",
     "raftcluster.config.backend",

@@ -1,7 +1,5 @@
 """The audit trail of configuration changes, which is also the source of the `config-changed` events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby, islice
 from operator import attrgetter

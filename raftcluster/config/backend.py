@@ -1,7 +1,5 @@
 """The working objects of a node's configuration."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.config.registration"]
 
 import os

@@ -16,8 +16,6 @@ Tables
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from struct import Struct
 from typing import Final, NamedTuple

@@ -9,8 +9,6 @@ The chain starts at the oldest change that is still listed. Nothing can be prove
 the history.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Queries on the configuration's history, which read the local tables in small steps to avoid stalling the node."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.config.change_chain"]
 
 import re

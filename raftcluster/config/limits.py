@@ -1,7 +1,5 @@
 """Configuration limits that several modules share. Sizes are in bytes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal import limits as core_limits

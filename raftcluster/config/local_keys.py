@@ -1,7 +1,5 @@
 """The keys below `local/`, which belong to one node and never enter the log."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from typing import Protocol

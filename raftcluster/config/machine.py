@@ -39,8 +39,6 @@ with a lower version than the stored one is ignored, so nodes can be upgraded on
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Bounds on the work that one read of the configuration does on the tick thread. This module is pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -5,8 +5,6 @@ receive the same values again. If it raises, all nodes see the error as the reas
 callback is retried with increasing backoff. A callback that hangs is reported likewise, by a watchdog thread.
 """
 
-from __future__ import annotations
-
 # Only `report` uses it, which runs in the node.
 __lazy_modules__ = ["raftcluster.config.machine"]
 

@@ -5,8 +5,6 @@ schema, the node therefore decides whether it is really new. If the new type dro
 node copies that field from the previous schema.
 """
 
-from __future__ import annotations
-
 # Only the functions that run in the node use these, so workers do not load them.
 __lazy_modules__ = ["raftcluster.config.machine", "raftcluster.config.schema"]
 

@@ -1,7 +1,5 @@
 """The records that the calls of `node.config` return. This module is pure."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftcluster.codec import Value

@@ -3,8 +3,6 @@
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -10,8 +10,6 @@ take very long and its syntax depends on the Python version.
 This module does no I/O.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 Such a read has to wait for that thread. Concurrent changes would then reach the log in many small entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The type is converted to a schema that all nodes enforce: see `schema`. The type
 by this process, because only it knows the constraints between its fields.
 """
 
-from __future__ import annotations
-
 # A node needs `registration` only for a schema. Only the node uses the others, so workers do not load them.
 __lazy_modules__ = [
     "raftcluster.config.machine",

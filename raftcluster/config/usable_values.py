@@ -4,8 +4,6 @@ The nodes cannot check a date or run a validator, so such a change may be stored
 what the values would be if every such change had been refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A worker reports its error again after each attempt, so a restarted node learns 
 not repeated, for example because its worker has exited, expires after `KEPT_SECONDS`.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Batching of callers' commands into operations, and delivery of each result to its caller."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence

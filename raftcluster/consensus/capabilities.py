@@ -5,8 +5,6 @@ attribute lookup rather than `isinstance`, which would ignore a flag's value and
 attributes that a wrapper forwards with `__getattr__`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeGuard
 

@@ -18,8 +18,6 @@ later retry of the call is executed, and its result replaces the provisional one
 without the call (see `handled_errors`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

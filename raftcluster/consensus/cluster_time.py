@@ -23,8 +23,6 @@ trusts its clock.
 Times here are float milliseconds, whereas a stamp in the log is an integer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 

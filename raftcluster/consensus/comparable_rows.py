@@ -9,8 +9,6 @@ Release 2.0 compares the stored rows, so use this form only where `has_consisten
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

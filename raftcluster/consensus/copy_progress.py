@@ -1,7 +1,5 @@
 """Progress tracking for the copies of the tables that a node sends or receives."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

@@ -14,8 +14,6 @@ ends early once the leader's links to a majority of the voters have closed, as t
 closed link proves nothing, because it may reconnect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftcluster.consensus.messages import PreVote, PreVoteGrant, RequestVote

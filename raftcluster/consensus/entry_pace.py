@@ -17,8 +17,6 @@ leader then keeps a *pipeline* of entries in flight, and spreads them evenly ove
 This module only delays entries and never changes them, so it does not affect safety.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

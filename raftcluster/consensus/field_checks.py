@@ -1,7 +1,5 @@
 """Checks for the values of message fields, and their derivation from the types in `messages`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from types import NoneType, UnionType

@@ -4,8 +4,6 @@ The result under such an id records that call's state machine, method and finger
 are random, and only the library's own retries repeat them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.codec import Value

@@ -10,8 +10,6 @@ A paused follower receives one empty append per heartbeat. Its reply tells the l
 only delays entries, so it does not affect safety.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -15,8 +15,6 @@ followers without callers are spared frequent notices, too.
 This module only delays messages and never changes them, so it does not affect safety.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Set

@@ -8,8 +8,6 @@ Bugs that need no guard are fixed in `pysyncobj_adapter`. Numbers in parentheses
 `messages` defines the messages, and the terms *append*, *acknowledgment* and *reset*.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from dataclasses import dataclass
 

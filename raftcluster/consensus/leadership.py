@@ -14,8 +14,6 @@ Heartbeats keep a leader in office even if it fails to serve some or all nodes. 
 `placement` uses the same transfer to move the leadership from a healthy leader to a closer or preferred voter.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftcluster.consensus.cluster_time import ClusterTime

@@ -11,8 +11,6 @@ small the packets are.
 This module only delays messages and never changes them, so it does not affect safety.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from typing import Final
 

@@ -4,8 +4,6 @@ A node that refuses its own operations (`Replica.suspend`) is in an outage as we
 the same. `OutageWatch` only reads the replica, and takes no part in consensus.
 """
 
-from __future__ import annotations
-
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits

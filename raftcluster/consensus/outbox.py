@@ -1,7 +1,5 @@
 """This node's operations that have no result yet, and the queue of those that need to be sent."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from itertools import repeat

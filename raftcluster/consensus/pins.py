@@ -12,8 +12,6 @@ send pins at any time. The substitutes are used once the feature
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final

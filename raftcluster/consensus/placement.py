@@ -15,8 +15,6 @@ These rules keep the leadership from flapping:
 * Nothing moves while a manual transfer by the operator is in force.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """A replica's environment: the functions that it calls, its timeouts, its limits and its observer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from random import Random

@@ -12,8 +12,6 @@ A receipt *covers* another one if none of its indexes is lower. Either of these 
 * Of two receipts from the same member, neither covers the other. That member has had two histories.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ Replacing the log breaks none of this node's promises. Votes and acknowledgments
 were sent, and a checkpoint's contents are durable on a majority even without this node.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from raftcluster.codec import pack, unpack

@@ -12,8 +12,6 @@ The bound loses 5% of the time since the round trip, which is therefore repeated
 follower's clock is the boot time, which keeps running while its host is suspended.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

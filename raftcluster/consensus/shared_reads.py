@@ -6,8 +6,6 @@ confirmation in progress, since a command may have been acknowledged in between.
 Everything here runs on the tick thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ backs off:
 * After any other failure it pauses briefly.
 """
 
-from __future__ import annotations
-
 import errno
 import shutil
 import threading

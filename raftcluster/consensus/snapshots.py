@@ -15,8 +15,6 @@ A transfer has no time limit as long as it makes progress. The sender may be hos
 snapshot's size. If a block is larger than a frame, the receiver decodes it one row at a time.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Iterator, Sequence

@@ -19,8 +19,6 @@ could not run a command that writes nothing. The other is a table that was *copi
 damage from its source. Such a table counts toward a majority only after a whole pass on which all voters agreed.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ For example, take the voters A and B in one city, and C 280 ms from both, with A
 Timeouts control only the timing of a replica's actions, so a wrong measurement does not affect safety.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ Only one change is in progress at a time, and each adds or removes one voter, so
 consecutive configurations overlap (Raft dissertation, section 4.1).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ since it joined as events. These include changes made while the node was down, a
 ways show what was changed, but never a secret value.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ records may be sent anywhere.
 `./run docs` generates `docs/reference/events.md` from this file and from the kinds that the mail extensions add.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

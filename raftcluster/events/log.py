@@ -7,8 +7,6 @@ disk, and numbering continues after them. A torn last line is terminated with a 
 Each line is fsynced before `append` returns. A full file is rotated, and `EVENT_LOGS` old files are kept.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """Recording of a node's events, first in its own event file and then in the system log."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

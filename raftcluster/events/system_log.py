@@ -11,8 +11,6 @@ Lines for `/dev/log` use the format of syslog(3) (RFC 3164, 4.1, without a host 
 would treat RFC 5424 as plain text there. The fields are appended as structured data (RFC 5424, 6.3).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -3,8 +3,6 @@
 This module is pure: no clock, no I/O.
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import ip_address
 from typing import Final

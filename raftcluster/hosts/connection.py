@@ -1,7 +1,5 @@
 """`ssh`, the public connection to one host, and the steps of logging in that it shares with `setup`."""
 
-from __future__ import annotations
-
 import base64
 import os
 from collections.abc import Callable, Iterator, Sequence

@@ -6,8 +6,6 @@ which other script runs before it. It is stripped before the script is sent to a
 A word such as `@USER@` is a placeholder for a value supplied by the caller, as in the Debian package's scripts.
 """
 
-from __future__ import annotations
-
 import re
 from importlib.resources import files
 from typing import Final

@@ -4,8 +4,6 @@
 of these modifies a host or needs a running node.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress

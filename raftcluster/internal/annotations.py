@@ -8,8 +8,6 @@ An undefined name raises `NameError`, because it may still be defined later. Any
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import inspect

@@ -3,8 +3,6 @@
 An argument is converted if its meaning is clear. Otherwise it is rejected with an error that names the parameter.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import re

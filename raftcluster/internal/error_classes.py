@@ -7,8 +7,6 @@ Some stored rejections have no code of their own, and can be told apart only by 
 the wording of an error.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

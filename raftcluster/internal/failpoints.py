@@ -5,8 +5,6 @@ outside with `RAFTCLUSTER_FAILPOINT=name` or `=name:count` (the count-th time th
 import time. The process then sends itself SIGKILL, so no handler runs, no buffer is flushed and no lock is released.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

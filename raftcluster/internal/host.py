@@ -3,8 +3,6 @@
 `raftcluster.Node` implements it, and so do tests. An API that is written against it knows nothing about Raft.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Bulk calls, which return a report if all went well, and otherwise raise `Incomplete` with that report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import cast
 

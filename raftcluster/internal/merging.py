@@ -1,7 +1,5 @@
 """The interface of an extension whose data a host brings along when it joins with `keep_data`."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final

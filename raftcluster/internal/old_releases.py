@@ -1,7 +1,5 @@
 """Which versions of raftcluster this one refuses to form a cluster with, and the way to upgrade from them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 OLDEST: Final = "3.0"

@@ -5,8 +5,6 @@ application would mistake "no data yet" for "not set". In the meantime, however,
 alarms. Those reads use the tables as they are, so no decision may be based on them.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final

@@ -1,7 +1,5 @@
 """Entry point through which PyInstaller finds the library's hook."""
 
-from __future__ import annotations
-
 import os
 
 

@@ -3,8 +3,6 @@
 Plain values are what the node's sockets carry, and what the command line prints.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache

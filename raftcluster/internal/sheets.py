@@ -4,8 +4,6 @@ Only the header says what a column is. It may follow a title, and determines the
 skipped.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

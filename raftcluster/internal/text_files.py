@@ -4,8 +4,6 @@ A file is UTF-8, or UTF-16 if it begins with a byte order mark. No other encodin
 would silently change letters.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterable, Iterator

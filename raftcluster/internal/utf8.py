@@ -1,7 +1,5 @@
 """Truncation of text to a size in bytes."""
 
-from __future__ import annotations
-
 
 def truncate(text: str, size: int, errors: str = "backslashreplace") -> str:
     """Return as many whole characters of `text` as fit into `size` bytes of UTF-8.

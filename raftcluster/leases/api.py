@@ -1,7 +1,5 @@
 """The lease API, available to applications as `node.lease`. The `Lease` that it returns is in `holder`."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.leases.holder"]
 
 from functools import partial

@@ -18,8 +18,6 @@ The fencing token covers these cases: the resource that the job writes to reject
 it has seen.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

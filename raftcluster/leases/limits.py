@@ -3,8 +3,6 @@
 The other lease limits are in `machine`. This one is separate because `machine` uses the name `LEASES` for a table.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 LEASES: Final = 10_000

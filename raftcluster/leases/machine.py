@@ -16,8 +16,6 @@ Each token is greater than all earlier ones, for any name, even after their rows
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftcluster import codec

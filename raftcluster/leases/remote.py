@@ -1,7 +1,5 @@
 """Leases in another process, which holds and renews its own leases."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.calls.remote_stream", "raftcluster.calls.remote_wait_queues"]
 
 from collections.abc import Callable

@@ -4,8 +4,6 @@ NAME refers to a dict with the application's arguments for `Node.open` or, as a 
 classes. `app_module` locates and imports MODULE.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.lifecycle.app_module"]
 
 import difflib

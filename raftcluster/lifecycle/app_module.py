@@ -5,8 +5,6 @@ since root may run the command from anywhere. A path such as `./limits.py` names
 imports from it only if no other user could have put code there.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

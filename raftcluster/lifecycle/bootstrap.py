@@ -4,8 +4,6 @@ Nothing here starts a node. Applications never pass the `load_mail` parameter, b
 injects it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

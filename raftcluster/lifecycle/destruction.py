@@ -6,8 +6,6 @@ The steps in between are in `membership.teardown`: `destruction` collects the si
 starts with `mark_this_host`.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.hosts.firewall.nft",
     "raftcluster.hosts.firewall.table",

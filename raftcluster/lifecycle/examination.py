@@ -6,8 +6,6 @@ Checking the rows of the tables is left to `scrub`. `DataDirectory` checks VERSI
 directory must have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -6,8 +6,6 @@
 After a join with `keep_data`, a backup stands in for the old data, which is deleted.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

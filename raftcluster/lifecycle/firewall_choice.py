@@ -1,7 +1,5 @@
 """Turns the nftables table of an existing node on or off."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The marker files by which a starting node, or the next command, notices that a command was interrupted."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ Each item has a digest of its content, without authors and times, by which two c
 `membership.joining.comparison`). Values never leave this module, because they may be secret.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Callable, Iterable, Iterator

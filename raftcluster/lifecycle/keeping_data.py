@@ -10,8 +10,6 @@ saves the state again. Whatever can be refused is refused before step 2, which u
 interrupted, the node's next start completes it.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.lifecycle",
     "raftcluster.lifecycle.backup.file",

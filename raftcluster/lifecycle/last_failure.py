@@ -1,7 +1,5 @@
 """Persists the error with which a node last exited, so that `raftcluster status` can show it while the node is down."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

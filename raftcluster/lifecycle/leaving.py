@@ -8,8 +8,6 @@ A joiner may leave before the cluster's state has arrived. If it has joined with
 that the join has made. Its held messages need not be restored, because the join has left their files in place.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.hosts.firewall.nft",
     "raftcluster.hosts.firewall.reconciler",

@@ -9,8 +9,6 @@ A directory without the file is either new or from a version that did not write 
 tables and the log.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace

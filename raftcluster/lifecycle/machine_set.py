@@ -8,8 +8,6 @@ encounter such an entry in two places:
    and the start of its log has been compacted. A joiner then receives a snapshot.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise

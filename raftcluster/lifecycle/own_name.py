@@ -1,7 +1,5 @@
 """Identifies this host among member names, which are often longer or shorter forms of its host name."""
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Selection of a node's extensions: the mail extensions, unless the cluster has no mail, plus the application's own."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple

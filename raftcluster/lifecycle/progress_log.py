@@ -1,7 +1,5 @@
 """The default `progress` callback of the operations on a data directory."""
 
-from __future__ import annotations
-
 import logging
 
 from raftcluster.internal.reporting.loggers import get_logger

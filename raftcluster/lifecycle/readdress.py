@@ -1,7 +1,5 @@
 """Changes the addresses of a stopped node. `membership.changes.address_change` announces them at its next start."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -17,8 +17,6 @@ fails. Everything happens inside the data directory, which may be a mount point.
 Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Asks the node that runs in a data directory, for functions that cannot import `Client` from the layer above."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

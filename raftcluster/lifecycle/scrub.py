@@ -3,8 +3,6 @@
 Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing

@@ -7,8 +7,6 @@
    drawn one without reaching each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from functools import partial

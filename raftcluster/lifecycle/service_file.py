@@ -1,7 +1,5 @@
 """Reads the service's environment file on behalf of a command run from a shell, which lacks those variables."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

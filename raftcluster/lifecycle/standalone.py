@@ -1,7 +1,5 @@
 """`Standalone`: the settings with which a service creates its own node, and moves it into clusters and back."""
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass
 
 from raftcluster.internal.arguments import plain_name, to_address

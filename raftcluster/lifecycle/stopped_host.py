@@ -5,8 +5,6 @@ checking the data directory, the disk, systemd and the other members. It changes
 directory's lock.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.lifecycle.service_file"]
 
 import os

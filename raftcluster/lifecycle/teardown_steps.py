@@ -3,8 +3,6 @@
 Members send each other the records, so that the command line can arrange them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ The teardown may delete the installed software itself. So import this module bef
 inside its functions.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ therefore come from an untrusted source. A node of another cluster or another pr
 (see `membership.teardown.tombstone.find_tombstone`).
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.membership.joining.join_protocol"]
 
 from collections.abc import Callable, Iterable

@@ -9,8 +9,6 @@ from its own server, and SRS wrappers from forwarders:
 release mail by address do not use these forms, but compare the envelope as it is.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from typing import Final

@@ -1,7 +1,5 @@
 """Creates the mail extensions of one node, and wires up their dependencies on each other."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 

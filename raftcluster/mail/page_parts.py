@@ -1,7 +1,5 @@
 """Reads a feature's part of the status page from the files that are installed with it."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 from raftcluster.extension import PagePart

@@ -1,7 +1,5 @@
 """Read-only access to the configuration of this host's Postfix, through its `postconf` program."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Finds the postgrey processes of this host, and reads their command lines."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

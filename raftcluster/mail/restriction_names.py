@@ -1,7 +1,5 @@
 """The keywords that Postfix accepts in restriction lists and access tables, per postconf(5) and access(5)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from typing import Final

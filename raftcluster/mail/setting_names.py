@@ -1,7 +1,5 @@
 """The names that `configure` accepts, so that a type checker finds a misspelled one. A test keeps them complete."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 GreylistSetting = Literal[

@@ -1,7 +1,5 @@
 """Helpers that make sender-controlled strings safe to log and display."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

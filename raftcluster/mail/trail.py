@@ -8,8 +8,6 @@ A machine with a trail must declare both tables.
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

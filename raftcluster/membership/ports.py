@@ -1,7 +1,5 @@
 """What the members' API and the admission of hosts need from their node."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 

@@ -1,7 +1,5 @@
 """The members, the invitations and the certificates in another process. No worker may make these calls."""
 
-from __future__ import annotations
-
 # Only an invitation needs it, and it imports the cryptography.
 __lazy_modules__ = ["raftcluster.transport.certificates"]
 

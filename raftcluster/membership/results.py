@@ -1,7 +1,5 @@
 """The records that the calls of `node.certs` return. Those of `node.members` are in `state`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from raftcluster.membership.state.records import Generation

@@ -3,8 +3,6 @@
 setup.py also runs this file, without the package.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The calls that an application can make on a running node. Most of them delegate to one of the node's components."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.events.audit",
     "raftcluster.internal.waiting.leaders",

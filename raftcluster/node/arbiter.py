@@ -5,8 +5,6 @@ it can be elected. It then transfers leadership to another voter, so that checks
 machine. However, the arbiter remains the leader as long as the other voters have no link to each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

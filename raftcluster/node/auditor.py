@@ -7,8 +7,6 @@ the new changes of each state machine, and tracks the leader.
 The state is saved only after its events are recorded, so a crash in between duplicates an event rather than losing it.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The node as its servers work with it: the public API, and the working objects that applications do not see."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

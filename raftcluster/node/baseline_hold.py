@@ -5,8 +5,6 @@ A new cluster, or one whose data an old release has written, enables them just a
 rejected as unknown.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable
 

@@ -5,8 +5,6 @@ happened while it was down. The number is written after the events, so a crash i
 than losing it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Sequence
 from itertools import batched

@@ -3,8 +3,6 @@
 This module maintains their evidence file, and turns their findings into errors, alarms and events.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.membership.reporting.stored_situation"]
 
 import json

@@ -1,7 +1,5 @@
 """The node as its extensions see it."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.objects.handle"]
 
 from collections.abc import Mapping

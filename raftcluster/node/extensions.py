@@ -1,7 +1,5 @@
 """The extensions of one node, which are opened, queried and closed together."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack

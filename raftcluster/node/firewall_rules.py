@@ -1,7 +1,5 @@
 """Derives from the cluster's tables which hosts a node's firewall should admit."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.hosts.firewall.nft",
     "raftcluster.hosts.firewall.reconciler",

@@ -1,7 +1,5 @@
 """Calls an extension's reporting hook, and shields the node from the hook's errors and delays."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

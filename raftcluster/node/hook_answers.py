@@ -6,8 +6,6 @@ the same message with it. Each public function returns a value that is safe to s
 This module is pure: it reads no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable, Mapping

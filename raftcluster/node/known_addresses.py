@@ -1,7 +1,5 @@
 """Keeps the members' last known IP addresses in node.json, for a restart while DNS is down."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final

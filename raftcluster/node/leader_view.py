@@ -1,7 +1,5 @@
 """Reports the leader as this node sees it, and transfers leadership."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads the operator's leader preferences from the cluster's tables, for `raftcluster.consensus.placement`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.consensus.placement import Wishes

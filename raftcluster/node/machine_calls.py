@@ -1,7 +1,5 @@
 """The calls behind `propose`, `query`, replicated objects and `on_leader`, with their clients."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.calls.remote_stream",
     "raftcluster.calls.remote_tables",

@@ -1,7 +1,5 @@
 """A node's membership duties: admitting hosts, renewing certificates, and following the members' table."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.hosts.firewall.foreign_rules",
     "raftcluster.hosts.firewall.nft",

@@ -1,7 +1,5 @@
 """Merges the data that this host has brought along with `join --keep-data`. See `lifecycle.keeping_data`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds the error for a node that timed out waiting for a leader, with the reason if the node knows it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.errors import Unavailable

@@ -3,8 +3,6 @@
 Every `Client` imports this module, even for `raftcluster health`, so it must stay quick to import.
 """
 
-from __future__ import annotations
-
 # A client loads the type of a result only when it decodes one.
 __lazy_modules__ = ["raftcluster.status"]
 

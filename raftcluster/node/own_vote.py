@@ -1,7 +1,5 @@
 """A node's own vote: waiting for it at startup, and giving it up for a planned stop (see `planned_stop`)."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Waits until a node has caught up with its cluster, and can serve the application."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.node.no_leader"]
 
 import time

@@ -1,7 +1,5 @@
 """`Node.teardown` in another process. No worker may make these calls."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """A node's side of consensus: its links to the other members, its replica, and the thread that drives both."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack, closing

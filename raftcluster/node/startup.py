@@ -3,8 +3,6 @@
 In all functions, `metadata` is the content of node.json. Those that change the file also change `metadata` in place.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.lifecycle.forming.roster", "raftcluster.membership.joining"]
 
 import sys

@@ -1,7 +1,5 @@
 """Assembles the result of `Node.status` from the node's components, as plain values."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """The files that a running node keeps open in its data directory."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.lifecycle.stopped_host"]
 
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The parts of a node's environment that `raftcluster.testing` replaces."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

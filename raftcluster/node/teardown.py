@@ -1,7 +1,5 @@
 """`node.teardown`, which describes the destruction of the cluster."""
 
-from __future__ import annotations
-
 from raftcluster.codec import Value
 from raftcluster.internal.offers import offered
 from raftcluster.lifecycle.destruction import ClusterDestruction

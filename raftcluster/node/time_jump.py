@@ -1,7 +1,5 @@
 """Decides when lagging cluster time may jump forward to the wall clocks. Runs on the tick thread."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Lets the membership reconciler read and change the set of voters in the consensus engine."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """A wrapper for the audit trail of an application's extension, so that its faults do not block other trails."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

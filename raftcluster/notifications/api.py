@@ -1,7 +1,5 @@
 """The notification API, available to applications as `node.notifications`."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.notifications.machine"]
 
 from functools import partial

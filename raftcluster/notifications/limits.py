@@ -1,7 +1,5 @@
 """Notification limits that several modules share."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.limits import KIB

@@ -25,8 +25,6 @@ is the highest position lost this way, which lets a reader detect that it has mi
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import math
 from struct import Struct
 from typing import Final, NamedTuple, get_args

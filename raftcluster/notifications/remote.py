@@ -1,7 +1,5 @@
 """Remote access to notifications: the calls for workers and administrators."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.calls.remote_stream"]
 
 import weakref

@@ -1,7 +1,5 @@
 """The record that the calls of `node.notifications` return. This module is pure."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from raftcluster.codec import Value

@@ -1,7 +1,5 @@
 """Asyncio versions of methods. As everywhere in the library, they are named with the prefix `a`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NoReturn
 

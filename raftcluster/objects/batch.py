@@ -1,7 +1,5 @@
 """`CallBatch`, which lets an application send many calls of one command together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 

@@ -16,8 +16,6 @@ Until `FEATURE` is enabled, `consensus.applier` rejects this command as malforme
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.objects.encoding", "raftcluster.objects.methods"]
 
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set

@@ -6,8 +6,6 @@ the `ExpiryIndex`, so it is just tried again. Any other read is repeated on anot
 tables. Either way, the result comes from exactly one state.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.objects.expiries"]
 
 import threading

@@ -1,7 +1,5 @@
 """The node's side of a watch: a position in the retained changes of a table."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftcluster.codec import Value

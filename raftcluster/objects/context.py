@@ -4,8 +4,6 @@ Inside a command or read, the context is a `Frame`, which accesses the node's ta
 `Limits(node)` it is a `handle.Handle`, which sends each call to the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from typing import Any, ClassVar, Final, Protocol

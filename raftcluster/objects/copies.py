@@ -10,8 +10,6 @@ without storing it.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import abc, deque
 from collections.abc import Callable, Iterable, Iterator

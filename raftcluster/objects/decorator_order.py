@@ -1,7 +1,5 @@
 """Refusal of a decorator that stands above `@command` or `@read`, and so hides the method from its class."""
 
-from __future__ import annotations
-
 import inspect
 from contextlib import suppress
 from types import FunctionType

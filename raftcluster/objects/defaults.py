@@ -6,8 +6,6 @@ everything it references is known to be constant. Other factories are never call
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import builtins
 import collections
 import dataclasses

@@ -8,8 +8,6 @@ A row that `upgrade=` converts is stored in its converted form, because the func
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -14,8 +14,6 @@ and after the upgrade. An `int` in a result may mean anything.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from types import NoneType

@@ -6,8 +6,6 @@ would slow the commands down, and with them the sweeps that are to end it.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Final
 

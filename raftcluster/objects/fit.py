@@ -10,8 +10,6 @@ class knows. The node uses the notes to check the arguments, and strips them bef
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from itertools import pairwise

@@ -7,8 +7,6 @@ themselves, because a rejection would undo that, as when `Set.pop` finds no item
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ and any other member as its name.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterable, Iterator

@@ -13,8 +13,6 @@ Ints and floats sort together. The distance distinguishes large ints that have t
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`named`, which creates any number of replicated objects from one class."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import types

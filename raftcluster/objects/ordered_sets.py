@@ -7,8 +7,6 @@ operators and methods return ordered sets again.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections import abc
 from collections.abc import Callable, Iterable, Iterator
 from copy import deepcopy

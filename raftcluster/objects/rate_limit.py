@@ -1,7 +1,5 @@
 """A ready-made rate limiter. Its commands are replicated, so a released command must never change."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import dataclass, field

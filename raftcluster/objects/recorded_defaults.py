@@ -16,8 +16,6 @@ a list of steps into the plain value, and ends with the name of the field:
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Any, Final, NamedTuple

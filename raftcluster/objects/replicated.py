@@ -1,7 +1,5 @@
 """`Replicated`, the base class of all replicated objects."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ stored as it comes back. One that hashes or multiplies a field would do so again
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 from collections.abc import Callable

@@ -22,8 +22,6 @@ alive, and reschedules it.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

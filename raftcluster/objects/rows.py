@@ -3,8 +3,6 @@
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from struct import Struct

@@ -7,8 +7,6 @@
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

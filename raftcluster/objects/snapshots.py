@@ -10,8 +10,6 @@ the catalog enables it. The same entry enables the methods that release 0.8 has 
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from operator import itemgetter

@@ -13,8 +13,6 @@ the class keeps its signatures and rows there, and so do its later versions. Nod
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from raftcluster.objects.catalog import Catalog, Signatures

@@ -6,8 +6,6 @@ replicated state.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from raftcluster.errors import Rejected

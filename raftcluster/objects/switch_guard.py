@@ -19,8 +19,6 @@ running when the command is sent, so two things can still go wrong:
    conversion, it gets `NotRepeatable` instead, which reports that the command was applied.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 

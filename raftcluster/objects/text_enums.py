@@ -8,8 +8,6 @@ handles decode these enums right away.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import enum
 import inspect
 from collections.abc import Iterable

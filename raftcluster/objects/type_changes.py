@@ -6,8 +6,6 @@ class.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Background work for a node's replicated objects: announcing their classes and removing expired rows."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.objects.catalog",
     "raftcluster.objects.definition",

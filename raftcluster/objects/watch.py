@@ -1,7 +1,5 @@
 """Blocking and async iterators over the changes of a table."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """A queue for calls that are waiting for a node thread. Used only on the thread of the socket's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

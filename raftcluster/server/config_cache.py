@@ -5,8 +5,6 @@ for the same keys all the time, and the loop can serve repeated requests from me
 module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The control sockets, through which administrators on the host call the node."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.lifecycle.forming.empty_host"]
 
 import asyncio

@@ -1,7 +1,5 @@
 """All calls that a node offers to other processes, apart from those of its extensions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.calls.call import SocketCall

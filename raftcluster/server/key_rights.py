@@ -13,8 +13,6 @@ The check has to be at the socket: a state machine does not know the caller, and
 released versions do.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple

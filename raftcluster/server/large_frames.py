@@ -5,8 +5,6 @@ take 770 MB and 4 s. A large frame is therefore decoded on a separate thread. Th
 containers, and gives up after `FRAME_CONTAINERS` containers unless the call is exempt from that limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ A call runs once, and only its packed result is split. The result is therefore a
 process, and no call needs a paging scheme of its own.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

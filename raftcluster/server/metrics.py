@@ -1,7 +1,5 @@
 """One node's metrics as plain values, which a node without `prometheus_client` can send to its workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import accumulate, chain
 from typing import Any, Literal

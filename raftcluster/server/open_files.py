@@ -1,7 +1,5 @@
 """Limits the share of the process's file descriptors that worker connections may use."""
 
-from __future__ import annotations
-
 import fcntl
 import resource
 from contextlib import suppress

@@ -5,8 +5,6 @@ Whatever cannot be packed that way, such as a string with surrogates, goes throu
 or refuses it. In either form, the answer shares nothing mutable with the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final

@@ -5,8 +5,6 @@ page, and only a connection that has written all earlier pages to its socket get
 nothing but its position. A turn never waits for a client, so a stalled client holds up only its own watches.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict, deque
 from typing import Final

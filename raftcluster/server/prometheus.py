@@ -1,7 +1,5 @@
 """Conversion of plain metrics to the objects and the text format of `prometheus_client`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A node with its sockets and its web server. `raftcluster.Service` is `CoreService` plus the mail extensions."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.lifecycle.forming.empty_host",
     "raftcluster.lifecycle.forming.mark",

@@ -1,7 +1,5 @@
 """`stop`, `wait` and `await_stop`, which mean the same for a node in this process and for one in a child."""
 
-from __future__ import annotations
-
 import math
 import queue
 import time

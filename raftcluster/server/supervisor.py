@@ -3,8 +3,6 @@
 A host that is waiting for its cluster to form reports readiness earlier; see `CoreService.form`.
 """
 
-from __future__ import annotations
-
 import os
 
 from raftcluster.internal.reporting.loggers import get_queued_logger

@@ -1,7 +1,5 @@
 """Reports of how a test cluster's replicas differ, in terms of the application's own machine and table names."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from pathlib import Path
 

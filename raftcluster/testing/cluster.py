@@ -1,7 +1,5 @@
 """An in-process cluster of real nodes, with fault injection for tests."""
 
-from __future__ import annotations
-
 import math
 import os
 import tempfile

@@ -4,8 +4,6 @@ Only top-level imports, classes, functions and constants are selected, so the sc
 class that needs anything else fails with a `NameError`, which `replay` reports in a `NotReplayed` warning.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import re

@@ -1,7 +1,5 @@
 """The node and the service of test clusters, which can be killed and can report whether they have pending work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence, Set
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ That process imports the class by name. It does not execute a script, or a modul
 that would re-run the test. Instead, it extracts only the `definitions` that the class needs from the file.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 import os

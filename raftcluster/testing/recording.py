@@ -4,8 +4,6 @@ All nodes apply the same entries, so each entry is recorded from whichever node 
 therefore independent of log compaction, and of which nodes were stopped or received a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field

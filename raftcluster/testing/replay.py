@@ -8,8 +8,6 @@ A mismatch may also be caused by the test, for example if it patched a constant 
 So we replay in more processes, and blame a command only if those processes disagree with each other.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import reprlib

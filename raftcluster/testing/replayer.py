@@ -4,8 +4,6 @@ Each call runs against the tables as the nodes had them before that call, becaus
 than our own. One deviating command therefore does not cause later ones to deviate.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import os

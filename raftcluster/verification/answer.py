@@ -14,8 +14,6 @@
     May be sent instead of any other frame, and explains why there is no answer.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 

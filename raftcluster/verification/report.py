@@ -3,8 +3,6 @@
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass

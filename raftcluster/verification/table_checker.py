@@ -6,8 +6,6 @@ machine, and checks the row counts and the log's checksums. It works in small pi
 at most `VERIFY_SHARE` of a core, and the tick thread waits for at most one piece.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.storage.digest", "raftcluster.verification.answer"]
 
 import hashlib

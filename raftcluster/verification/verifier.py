@@ -7,8 +7,6 @@
    second mark's entry.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.verification.answer", "raftcluster.verification.report"]
 
 import os

@@ -3,8 +3,6 @@
 The tests also cover which results may be published.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The benchmark of all calls has a case for each call and command, and forms its ratios correctly."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The commands that the benchmarks' README shows exist, and the help names the same ones."""
 
-from __future__ import annotations
-
 import re
 import runpy
 from pathlib import Path

@@ -4,8 +4,6 @@ Counts hardly depend on the machine's speed, so they reliably show smaller batch
 
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

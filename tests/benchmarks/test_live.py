@@ -1,7 +1,5 @@
 """The arguments and the mail of `./run bench --policy`. Its runs need Go, and are in tests/e2e."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from argparse import ArgumentTypeError

@@ -1,7 +1,5 @@
 """The benchmark's mail stays half new and half returning, however often its origins have been used."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The mail generated for a site migrated from postgrey matches its database, and gets the intended mix of verdicts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

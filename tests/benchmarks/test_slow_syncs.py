@@ -1,7 +1,5 @@
 """The benchmarks' emulation of a slower disk delays each kind of sync, and no other write."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Named cases check their prerequisites first, and the exit code says whether the run has failed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

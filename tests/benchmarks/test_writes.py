@@ -1,7 +1,5 @@
 """`python -m benchmarks` measures greylist writes with only the library, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

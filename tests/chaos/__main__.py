@@ -30,8 +30,6 @@ Exit code 1 when a checker finds a violation, when a kind of fault did not take 
 when the cluster does not recover; then the data, logs and histories are kept, and it says where.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

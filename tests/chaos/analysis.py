@@ -1,7 +1,5 @@
 """Converts recorded histories into the input of each checker, and collects the violations."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """One chaos run: inject faults, let the cluster recover, and check the history and the final state."""
 
-from __future__ import annotations
-
 import threading
 import time
 import traceback

@@ -1,7 +1,5 @@
 """The recorded clients of one node: threads inside its process, as a mail gateway that embeds it would have them."""
 
-from __future__ import annotations
-
 import threading
 import time
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The cluster under test: its hosts, volumes and nodes, and queries for its leader and its health."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping

@@ -8,8 +8,6 @@ was killed and is back, and now and then once more. In the end the counters, in 
 the number of distinct events.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 import traceback

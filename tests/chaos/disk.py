@@ -20,8 +20,6 @@ undone, for "all", or the newest of them, some or none. Syncing a file syncs its
 With `parallel`, a slow sync delays no other call, as on network storage. Such a disk must not lose power.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

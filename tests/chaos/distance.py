@@ -7,8 +7,6 @@ founds the cluster, and leads it at first, is 40 ms from the two others in each 
 benchmarks/README.md has the method.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from contextlib import closing

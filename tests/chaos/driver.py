@@ -4,8 +4,6 @@ It reads JSON lines of the form [number, command, ...arguments] from standard in
 [number, "ok", result] or [number, "error", code, text]. See `Driver` for the commands.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -6,8 +6,6 @@ does not count. If the record shows that a node no longer led when it was killed
 is made.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 import threading

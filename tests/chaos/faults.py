@@ -4,8 +4,6 @@ A fault is counted under its name when it yields. A fault that had no effect rai
 claims to have tested something that did not happen.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable, Iterator

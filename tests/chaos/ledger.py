@@ -1,7 +1,5 @@
 """A small state machine that notes each named operation's place in the order, and how often it is carried out."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.codec import Value, pack, unpack

@@ -6,8 +6,6 @@ This puts mx3 far from mx1 and mx2:
         network.set_lines({3: Line(round_trip=0.280, loss=0.01)})
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

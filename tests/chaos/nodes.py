@@ -1,7 +1,5 @@
 """Controls a node's process, which has its own clock and volume: start, query, pause and kill."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -8,8 +8,6 @@ may have had two leaders.
 `run_with_ignored_syncs` proves that this check can fail: its volumes only pretend to sync, which must show as a loss.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections import Counter

@@ -7,8 +7,6 @@
 Times are CLOCK_MONOTONIC, which all processes of one machine share. A call without an answer has an unknown outcome.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

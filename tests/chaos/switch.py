@@ -15,8 +15,6 @@ that name the same queue share it.
 Each line is answered with the counts of what was done to packets so far.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import heapq

@@ -1,7 +1,5 @@
 """Clusters of real processes are killed, and started months later by their clocks."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

@@ -1,7 +1,5 @@
 """The effects of a kill of the leader, computed from its record."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

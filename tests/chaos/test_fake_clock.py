@@ -1,7 +1,5 @@
 """A process with a shifted wall clock can still wait with a timeout."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Generation and parsing of membership histories."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -3,8 +3,6 @@
 The nodes are real processes on the loopback. Half of the mail arrives through a worker's `hold`, and half by LMTP.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import smtplib

@@ -1,7 +1,5 @@
 """The plan of a run of `./run chaos`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.chaos.analysis import Verdict

@@ -1,7 +1,5 @@
 """Generation, parsing and shrinking of operator stories, and the checks that judge them."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The checker of the timing matrix detects wrong verdicts, and ignores inconclusive ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.chaos.timing import Answer, Pair, judge

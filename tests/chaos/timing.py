@@ -9,8 +9,6 @@ A check is repeated at the same node under its SMTP instance until the cluster h
 call and of its answer count. An early check that was answered too late proves nothing, and is counted separately.
 """
 
-from __future__ import annotations
-
 import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Where nodes keep their data: the machine's own disk, or one with faults."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """After a fault, every member catches up while the load goes on. This holds in chaos and in the simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 

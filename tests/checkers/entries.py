@@ -3,8 +3,6 @@
 Every change that was acknowledged must hold on every node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Literal, NamedTuple
 

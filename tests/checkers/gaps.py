@@ -1,7 +1,5 @@
 """Write outages after the loss of a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ Cluster time may run up to `slew` fast or slow, and lag by `tolerance` seconds w
 checked within these margins, which a clock that is an hour wrong far exceeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 

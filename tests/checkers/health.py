@@ -1,7 +1,5 @@
 """No node answers without the cluster for `SECONDS` while it says OK. This holds in chaos and in the simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 

@@ -5,8 +5,6 @@ votes or gives one, but need not be when the node has only heard of it. So after
 terms that it led.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 from typing import NamedTuple

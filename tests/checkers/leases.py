@@ -1,7 +1,5 @@
 """Leases: no holder relies on one that was already granted to another, and tokens rise."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple

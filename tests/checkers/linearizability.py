@@ -4,8 +4,6 @@ This is Wing and Gong's search, with the memory of visited states from G. Lowe, 
 is exponential in the number of overlapping steps, and a step of unknown outcome overlaps all later ones.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Iterable, Sequence
 from heapq import heappop, heappush

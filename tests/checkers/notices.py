@@ -1,7 +1,5 @@
 """Checks that each published notification is stored once, reaches its consumers, and is first acknowledged once."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise

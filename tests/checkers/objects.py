@@ -8,8 +8,6 @@ The same holds for a delay, and for the last attempt of an item, after which it 
 A history that ends with an empty queue shows that the item does come back or die.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections import defaultdict

@@ -3,8 +3,6 @@
 It compares what clients were told with what was carried out in the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Literal, NamedTuple
 

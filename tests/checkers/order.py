@@ -1,7 +1,5 @@
 """Real-time order of the numbers that a cluster hands out: one that was acknowledged earlier is smaller."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Values are unique within a key, so that a compare-and-set by revision is one by value.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Literal, NamedTuple

@@ -5,8 +5,6 @@ gives the message to no other node before 0.952 of the term. A message may be de
 first delivery was not known before the claim ended.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

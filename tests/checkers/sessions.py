@@ -1,7 +1,5 @@
 """Session guarantees: a client's view of one node never goes back, and includes the client's own changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Nodes that have applied the same entries hold the same tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The analysis of chaos histories accepts a valid recording, and detects each injected violation."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Each checker accepts a valid history and detects an injected violation."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """The health and catch-up checkers detect injected violations, and accept valid histories."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

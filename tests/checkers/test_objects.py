@@ -1,7 +1,5 @@
 """The models of the dict, the counter and the queue accept valid histories and reject invalid ones."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """The register checker accepts linearizable histories and rejects all others."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """The checkers of leases, releases, notifications and entries accept valid histories and detect violations."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """A host that a test operates through the command line, printing a transcript of the commands."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

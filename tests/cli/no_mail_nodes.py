@@ -1,7 +1,5 @@
 """Nodes of a cluster without mail, and a check that their commands do not mention mail."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

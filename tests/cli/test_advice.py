@@ -1,7 +1,5 @@
 """The prompt of `destroy` shows the plan in short, and the printed steps for clearing a data directory work."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The --app option loads an application's classes for each command that needs them, and rejects invalid values."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

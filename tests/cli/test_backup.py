@@ -1,7 +1,5 @@
 """The `backup`, `restore` and `recover` commands, against a running node."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat

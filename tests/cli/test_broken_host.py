@@ -1,7 +1,5 @@
 """When the node does not respond, `status` reports the cause and the remedy."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """In a cluster of three services, commands work on a follower, and every node answers Postfix."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The output and exit codes of the commands, against a control socket."""
 
-from __future__ import annotations
-
 import errno
 import io
 import json

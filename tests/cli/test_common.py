@@ -1,7 +1,5 @@
 """Argument parsing, errors and output that all commands share. No node runs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`destroy --this-host` clears one host and no other, and a repeated `destroy` finishes or says that it is done."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The plan of `destroy` groups files by folder, and ends with what the operator must do."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftcluster.cli.destroy_plan import cluster_plan

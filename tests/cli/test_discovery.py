@@ -1,7 +1,5 @@
 """The commands `inspect` and `preflight`: sources of hosts, and exit codes. End-to-end tests cover their findings."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Signals that reach a command while it starts, also if it is PID 1, as in a container without an init."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import signal

@@ -1,7 +1,5 @@
 """Every command reads UTF-8 and marked UTF-16 alike. For any other file it names the line, and stores nothing."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

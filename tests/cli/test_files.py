@@ -1,7 +1,5 @@
 """Reading values, host lists and tokens from files: encodings, syntax errors and size limits."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Finding a command: the short help, the full help, suggestions, completion, and programs that extend the group."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """`--if-needed` makes commands idempotent."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A command imports only what it uses, because imports are most of its running time."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Settings, times and policy requests as administrators type them, against a real node."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

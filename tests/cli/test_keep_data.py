@@ -1,7 +1,5 @@
 """`destroy --keep-data` with real `serve` processes, which come back as clusters of one."""
 
-from __future__ import annotations
-
 import json
 import platform
 import signal

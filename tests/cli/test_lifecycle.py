@@ -1,7 +1,5 @@
 """A cluster's full lifecycle, with the commands of docs/cluster/members.md and real `serve` processes."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Long listings are streamed, so they need not fit in memory."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """An operator who types what `status` says, on the host that it names, gets a healthy cluster with all its data."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

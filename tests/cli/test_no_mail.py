@@ -1,7 +1,5 @@
 """A cluster that was created without mail, from the command line. Its nodes are `serve` processes."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

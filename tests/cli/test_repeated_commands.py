@@ -1,7 +1,5 @@
 """Membership commands validate their arguments first, are safe to retry, and report the outcome of their change."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

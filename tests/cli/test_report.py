@@ -1,7 +1,5 @@
 """`greylist report` on a real cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`raftcluster serve` as the process that an init system starts and stops."""
 
-from __future__ import annotations
-
 import signal
 import smtplib
 import socket

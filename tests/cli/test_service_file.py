@@ -1,7 +1,5 @@
 """Commands in a shell take `--app` from the service's file, if they work on the service's data directory."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`raftcluster setup` prompts for missing arguments on a terminal, and `push --check` changes nothing."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

@@ -1,7 +1,5 @@
 """Operating a small site: two mail servers with an arbiter, quorum loss, renaming, and startup errors."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

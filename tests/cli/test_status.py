@@ -1,7 +1,5 @@
 """The plain output of `status`: what it leaves to --json, and the members' versions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Stored text cannot inject terminal control codes or forge columns. Piped output is unchanged."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

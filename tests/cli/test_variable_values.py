@@ -1,7 +1,5 @@
 """Parsing environment variables: booleans, and the trailing comments that systemd leaves in values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Detection of misspelled environment variables by `serve`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The configuration's API on a host of one process."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

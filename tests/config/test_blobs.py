@@ -1,7 +1,5 @@
 """Large values: upload, visibility, references and removal."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from hashlib import sha256

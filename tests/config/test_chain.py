@@ -1,7 +1,5 @@
 """The hash chain over all changes: altered, missing and inserted rows are found by their revisions."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from typing import Any

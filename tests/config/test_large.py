@@ -1,7 +1,5 @@
 """Large values and the hash chain on real nodes, through changes of leader, dead clients and damaged disks."""
 
-from __future__ import annotations
-
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`config.load` with a type: it registers the type once, on a node and in a worker."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The configuration's state machine: revisions, conditions, history and rejections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

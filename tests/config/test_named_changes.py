@@ -1,7 +1,5 @@
 """A rollback changes only what it names, and a resumed watch misses nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads of the configuration take short steps, cost what has changed, and return the values of one revision."""
 
-from __future__ import annotations
-
 import os
 import random
 

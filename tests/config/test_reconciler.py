@@ -1,7 +1,5 @@
 """Functions that apply the configuration, and the reports of their progress."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

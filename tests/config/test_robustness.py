@@ -1,7 +1,5 @@
 """Invalid arguments, races and limits of the configuration: typed errors, and no partial changes."""
 
-from __future__ import annotations
-
 import datetime
 import enum
 import threading

@@ -1,7 +1,5 @@
 """Two releases of a program's type of settings run side by side, with both libraries, at nodes and at workers."""
 
-from __future__ import annotations
-
 import builtins
 import dataclasses
 import enum

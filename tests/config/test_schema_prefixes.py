@@ -1,7 +1,5 @@
 """A change finds the same schemas with the list of their prefixes as it would by reading the tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Typed settings: validation by schemas in `apply`, and by the type before a change is proposed."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Uploads of large values do not saturate a slow link, and fail only when they stall. The clock is simulated."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Watches through changes of leader, restarts and snapshots; reports of nodes that trail."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from pathlib import Path

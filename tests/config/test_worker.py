@@ -1,7 +1,5 @@
 """A worker has the node's calls, including those of the configuration that take a type or a function."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """A scripted cluster with delayed replies, for tests of the pacing of replication."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 from raftcluster.consensus.follower_pace import RACE_ENTRIES

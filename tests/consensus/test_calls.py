@@ -1,7 +1,5 @@
 """Callers whose commands are sent as one operation each get their own result."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftcluster import Refusal

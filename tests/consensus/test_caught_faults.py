@@ -1,7 +1,5 @@
 """A fault of this host's tables stops the node, whatever the state machine catches."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NoReturn
 

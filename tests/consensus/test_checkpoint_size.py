@@ -1,7 +1,5 @@
 """Many changed keys trigger an early checkpoint. Large entries and hot keys get larger ones, up to a limit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain, count, cycle, islice

@@ -1,7 +1,5 @@
 """A result under an id that a caller chose is kept for a day, whatever other traffic there is."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """Cluster time across changes of the leader: appends and stamps show the same time."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.consensus.cluster_time import CORRECTION_MS, ClusterTime

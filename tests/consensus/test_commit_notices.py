@@ -1,7 +1,5 @@
 """A busy leader defers commit notices to followers without callers, and that does not delay reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.consensus.operations import Operation

@@ -1,7 +1,5 @@
 """Members compare what became of each command, but no texts, and do not unpack the results of ordinary successes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A busy leader gathers operations for its next entry, and no other leader makes a caller wait."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -3,8 +3,6 @@
 A follower that is slow, frozen or dead hardly delays a commit.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.consensus.follower_pace import CYCLE_ENTRIES, PATIENCE, PAUSE_SECONDS, RACE_ENTRIES, SPARED_ENTRIES

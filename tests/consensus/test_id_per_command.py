@@ -3,8 +3,6 @@
 It is skipped until its feature is enabled.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

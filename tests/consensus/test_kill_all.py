@@ -3,8 +3,6 @@
 Nothing acknowledged may be lost, and nothing may be applied twice.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A bad command, a bad result or an exception in an application's state machine affects only that command."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

@@ -3,8 +3,6 @@
 The third node of a cluster is stopped; the test connects to the others with what is in its directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

@@ -1,7 +1,5 @@
 """The validation of messages agrees with their types."""
 
-from __future__ import annotations
-
 from types import UnionType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 

@@ -1,7 +1,5 @@
 """A leader serves observers apart from the voters, and at once only where a caller waits."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.consensus.observer_pace import OBSERVER_ENTRIES, OBSERVER_SECONDS, QUIET_SECONDS, ObserverPace

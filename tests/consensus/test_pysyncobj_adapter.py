@@ -1,7 +1,5 @@
 """The adapter accepts the tested versions of the engine, and leaves the published module as it is."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

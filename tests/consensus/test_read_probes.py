@@ -1,7 +1,5 @@
 """A pending linearizable read is confirmed without the help of a later read."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.scripted_cluster import GuardedCluster

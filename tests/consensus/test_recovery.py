@@ -1,7 +1,5 @@
 """Recovery after a restart, and the cases in which a node must not continue."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.consensus.recovery import Anchor, check_stores, recover

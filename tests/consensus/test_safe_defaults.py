@@ -1,7 +1,5 @@
 """All state machines learn at the same position of the log that `raftcluster.safe-defaults` is enabled."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A scan without a limit returns all rows, except in a command that release 1.0 may apply too."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.codec import Value

@@ -1,7 +1,5 @@
 """A real node that was away catches up from the log, or else gets the tables over a connection of its own."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

@@ -1,7 +1,5 @@
 """Snapshot transfer between two stores: large rows, hostile peers, full disks and concurrent fetches."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import threading

@@ -1,7 +1,5 @@
 """One wrong clock never moves cluster time far ahead, and two correct clocks let it catch up after any downtime."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A replica does its periodic work by the clock, however often it is stepped."""
 
-from __future__ import annotations
-
 from raftcluster.internal import limits
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import ClusterTables

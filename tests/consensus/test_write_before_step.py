@@ -1,7 +1,5 @@
 """A follower starts writing new entries before it applies old ones, unless that would delay one of its callers."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.consensus.replica import Replica

@@ -1,7 +1,5 @@
 """Finds the messages and the remedies of the errors that a module makes, without running it."""
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """`./run` and the manual's remedy for pip build libraries with the pinned setuptools, whatever the newest one does."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

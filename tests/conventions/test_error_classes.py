@@ -6,8 +6,6 @@ The codes are taken from the places that raise them. A new class or code fails u
 A product shows an error's message in its own interface, so commands and local paths belong in the remedy.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -1,7 +1,5 @@
 """Every failpoint exists once in the library, and a test has a process die there."""
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Every promise of the manual has a section in tests/GUARANTEES.md, whose tests and commands exist."""
 
-from __future__ import annotations
-
 import ast
 import math
 import re

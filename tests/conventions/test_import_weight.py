@@ -1,7 +1,5 @@
 """A node and a worker import nothing after their start, and a command loads none of a node's libraries."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The import rules that import-linter and Ruff cannot express, and proof that each check can fail."""
 
-from __future__ import annotations
-
 import ast
 import sys
 import tomllib

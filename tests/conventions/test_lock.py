@@ -1,7 +1,5 @@
 """constraints.txt pins all that pyproject.toml asks for, and says nothing about where it comes from."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from itertools import chain

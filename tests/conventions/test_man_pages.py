@@ -1,7 +1,5 @@
 """Each command has a whole man page, and groff prints what the command's help says."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from datetime import date

@@ -1,7 +1,5 @@
 """Every test is collected, and its markers decide which run has it and which packages it gets."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Each Postfix configuration snippet in the manual is tested against a real Postfix."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.e2e.mail_hosts.sites.pieces import Piece, all_pieces, pieces_in

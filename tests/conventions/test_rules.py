@@ -1,7 +1,5 @@
 """The rules of style that Ruff does not have."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import defaultdict

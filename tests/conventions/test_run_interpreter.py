@@ -1,7 +1,5 @@
 """`./run` makes .venv from Python 3.15 if there is one, and keeps the previous .venv when that fails."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`./run` installs missing Debian packages silently, and shows all of apt's output when that fails."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """No thread is made without supervision, unless this file says how its failure is noticed."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -3,8 +3,6 @@
 The check sees assertions that read a clock themselves. It does not follow variables, and does not see short deadlines.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The wheel holds the tracked files, and importing it changes nothing in the embedder's process."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Capture of every frame on one interface of a host through a raw socket (packet(7)), joined into TCP streams."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

@@ -1,7 +1,5 @@
 """Fixtures of the end-to-end tests: hosts, the machine's log socket, and what is built or installed only once."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

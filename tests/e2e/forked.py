@@ -3,8 +3,6 @@
 Where the start of the installed command is the point, or its installation, use `Hosts.run` or `Hosts.start`.
 """
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Nodes with a worker socket on the loopback, and pre-forked gateways beside them."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """The command `raftcluster` for the fork server. Its first two arguments are its network namespace and its folder."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

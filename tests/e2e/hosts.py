@@ -4,8 +4,6 @@ Nothing is added to the machine's own network: the hosts reach only each other, 
 every run. Whatever still runs in a host when it is taken down is ended.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import itertools

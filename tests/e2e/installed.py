@@ -1,7 +1,5 @@
 """Checks of an installed program that apply to every installation method, and the installable files of a release."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -6,8 +6,6 @@ What a machine writes is kept in memory and is gone afterwards. Programs are sta
 the test. They end abruptly with their machine, as if its plug were pulled.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Cluster members as real processes, each of which runs a release or this checkout."""
 
-from __future__ import annotations
-
 import json
 import sys
 from itertools import count

@@ -3,8 +3,6 @@
 A plain command is forked, and one with a wrapper starts the installed program. What only waits asks the node's socket.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The format of a scenario that compares raftcluster with postgrey, and a real postgrey that is configured for it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

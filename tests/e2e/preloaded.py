@@ -1,7 +1,5 @@
 """The command `raftcluster` for a fork server, with all its modules imported in advance."""
 
-from __future__ import annotations
-
 import pkgutil
 import platform
 import signal

@@ -1,7 +1,5 @@
 """MX hosts at different providers: nodes on the lines of a `Network`, and new senders at their policy ports."""
 
-from __future__ import annotations
-
 import statistics
 import string
 import threading

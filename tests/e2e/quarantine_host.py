@@ -1,7 +1,5 @@
 """A host whose real Postfix hands marked mail to the node's quarantine, configured as the manual says."""
 
-from __future__ import annotations
-
 import smtplib
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

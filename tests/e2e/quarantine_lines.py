@@ -1,7 +1,5 @@
 """Postfix's lines for the quarantine, read from the manual, so that the tests run what an administrator copies."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The search for leaked secrets: in an argument list or an environment of any process while it runs, or in a file."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

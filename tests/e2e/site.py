@@ -1,7 +1,5 @@
 """Hosts with sshd and nothing else, and one at which the administrator gives the commands."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

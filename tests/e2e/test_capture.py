@@ -1,7 +1,5 @@
 """A capture of the wire, from the first invitation to a rotation, shows no token, private key or configuration."""
 
-from __future__ import annotations
-
 import random
 import string
 from collections.abc import Iterator

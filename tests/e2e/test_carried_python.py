@@ -1,7 +1,5 @@
 """The Python in an artefact needs nothing of the machine that has packed it, and behaves like the host's own."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

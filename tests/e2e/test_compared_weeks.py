@@ -1,7 +1,5 @@
 """The checkout gives the verdicts, records and mail log of a release. `tests/mail/weeks/compared` has the long run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """keepalived.conf and corosync.conf are read as the real programs read them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The help desk's links that the newest release has issued. The release is installed from the history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

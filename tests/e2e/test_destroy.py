@@ -3,8 +3,6 @@
 In the end every host is as it was before the cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

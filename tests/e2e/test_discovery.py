@@ -1,7 +1,5 @@
 """Hosts that real cluster software and a real name server know of: corosync with pacemaker, keepalived, dnsmasq."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The benchmark of the disk, at a small size. Its loop device needs root."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Nodes on a small file system: a backup that stalls, a file with free pages, and the manual's ways to shrink it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Each new sender must be deferred at the policy port, so one that passes was not 
 on random loss. Run these tests on an idle machine. They print their figures, which `-rP` shows.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ Debian 12 and 13 are made from their packages. Ubuntu 24.04 and Red Hat 9 are on
 differences that the set-up meets there. They do not have those systems' libraries, SELinux or firewalld.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The only name server is on the host's loopback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Members that know each other by name, and have no firewall rules, while their name server refuses or is silent."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The programs that open `help(raftcluster)` and the help of its packages run as printed, without root."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The manual's recipe for Exim, in a real Exim. Its package conflicts with Postfix, so it is only unpacked."""
 
-from __future__ import annotations
-
 import re
 import smtplib
 import subprocess

@@ -1,7 +1,5 @@
 """`setup` and `push` on hosts that already have the Debian package, an installation by pip, or a data directory."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The firewall with real nftables on hosts of their own: members pass, other hosts do not, foreign rules stay."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The fixtures themselves: hosts that can be cut off, and a Postfix that asks a policy service."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

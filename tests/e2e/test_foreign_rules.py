@@ -1,7 +1,5 @@
 """The judgement of foreign rules, against the kernel's own on a real connection: nft, iptables-nft and ufw."""
 
-from __future__ import annotations
-
 import random
 import select
 import socket

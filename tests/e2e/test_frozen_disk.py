@@ -1,7 +1,5 @@
 """A leader whose file system is frozen. `python -m tests.long.alarms --freezes` measures how soon this happens."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

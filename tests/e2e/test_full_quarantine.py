@@ -1,7 +1,5 @@
 """A full quarantine behind a real Postfix: waiting mail is held once there is room, and a bounce reveals nothing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Pre-forked gateways greylist through workers, while the leader is killed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.e2e.gateways import greylist_across_killed_leaders

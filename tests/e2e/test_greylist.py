@@ -1,7 +1,5 @@
 """Three hosts with a real Postfix share one greylist, so a sender gets consistent replies from all of them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """A few histories of membership commands. `./run chaos --histories N` plays more."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

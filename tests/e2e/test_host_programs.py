@@ -1,7 +1,5 @@
 """A worker greylists inside uWSGI, gunicorn and pymilter, as pip installs them."""
 
-from __future__ import annotations
-
 import json
 import os
 import smtplib

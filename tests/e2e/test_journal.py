@@ -1,7 +1,5 @@
 """Events in a real journal: what systemd-journald has taken over its native socket is read back with journalctl."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

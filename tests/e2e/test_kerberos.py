@@ -1,7 +1,5 @@
 """A host that admits only users with a Kerberos ticket; the KDC is a real one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

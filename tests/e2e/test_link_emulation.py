@@ -3,8 +3,6 @@
 A busy machine adds time, so only lower bounds are asserted.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

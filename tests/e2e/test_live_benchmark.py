@@ -1,7 +1,5 @@
 """`./run bench --policy` against real nodes and postgrey on loopback, judged by what the servers have recorded."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Logins at a real sshd: any shell, greetings, refusals, a jump host, noexec folders, BusyBox."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The manual's `ServiceProcess` under gunicorn, and as a service without root on three hosts with their firewalls."""
 
-from __future__ import annotations
-
 import configparser
 import os
 import re

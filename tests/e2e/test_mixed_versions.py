@@ -3,8 +3,6 @@
 The nodes are real processes on the loopback. The newest release is installed from the history of the checkout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

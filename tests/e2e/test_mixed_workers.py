@@ -1,7 +1,5 @@
 """Workers and nodes of the newest release and of this version work together, also when the node changes version."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The move from a real postgrey behind a real Postfix, and from a real Redis. `pytest -s` prints the transcript."""
 
-from __future__ import annotations
-
 import io
 import re
 import shutil

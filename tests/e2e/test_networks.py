@@ -1,7 +1,5 @@
 """Hosts as sites have them: with a second address, behind NAT, with the firewall table of an earlier node."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

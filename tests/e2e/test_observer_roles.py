@@ -1,7 +1,5 @@
 """Changes of role, a rejoin and a recovery, while members of a cluster with an observer are down."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 The nodes are processes on the loopback. Each release is installed from the history of the checkout.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

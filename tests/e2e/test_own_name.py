@@ -1,7 +1,5 @@
 """Members that know each other by name, on hosts that resolve their own names to 127.0.1.1, as Debian arranges."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import ExitStack, contextmanager

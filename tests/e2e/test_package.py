@@ -1,7 +1,5 @@
 """The Debian package, without a network, under systemd."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

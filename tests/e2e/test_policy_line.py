@@ -1,7 +1,5 @@
 """Every `check_policy_service` restriction that an administrator is given, in a real Postfix."""
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import ExitStack

@@ -5,8 +5,6 @@ within the test's process, so stories of weeks take no time. `pytest -s` prints 
 says why.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

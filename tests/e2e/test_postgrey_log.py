@@ -1,7 +1,5 @@
 """A real node's log in postgrey's forms: beside the log of the real postgrey, and read by the real postgreyreport."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

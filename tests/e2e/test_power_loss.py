@@ -1,7 +1,5 @@
 """Real nodes lose no acknowledged write when a power cut discards unsynced data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Something is wrong with each of them, and the command that is printed must mend it.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import textwrap

@@ -3,8 +3,6 @@
 pip finds the dependencies among the packages of the tests, so it needs no index. It builds no C extension.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A message marked by a milter at one real Postfix is released at another one: once, and to whom it was sent."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The manual's lines for the quarantine, in a real Postfix that has the other settings of common sites."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Twenty mails of 10 MB at once leave real processes below 250 MB, and checks are decided meanwhile."""
 
-from __future__ import annotations
-
 import re
 import smtplib
 from contextlib import ExitStack, closing

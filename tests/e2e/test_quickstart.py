@@ -3,8 +3,6 @@
 The program is installed from this checkout, and the hosts have other addresses than those in the manual.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 Postfix is configured with the manual's lines for main.cf.
 """
 
-from __future__ import annotations
-
 import re
 import smtplib
 import sys

@@ -4,8 +4,6 @@ The node releases mail through a relay that can lose or delay Postfix's last ans
 To look at the screenshots, run it with `-o tmp_path_retention_policy=all --basetemp=FOLDER`.
 """
 
-from __future__ import annotations
-
 import email.policy
 import re
 import shutil

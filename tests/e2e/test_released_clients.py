@@ -3,8 +3,6 @@
 `test_mixed_workers.py` makes every kind of call between the newest release and this version.
 """
 
-from __future__ import annotations
-
 import json
 import smtplib
 import subprocess

@@ -1,7 +1,5 @@
 """The removal of the software that a push has installed is interrupted before each of its commands."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import partial

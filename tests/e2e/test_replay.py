@@ -1,7 +1,5 @@
 """A small run of `./run bench --replay`, and its requests beside those of a real Postfix."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Slow tests: a set-up of three hosts that is interrupted at every step and repeated, and an upgrade node by node."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

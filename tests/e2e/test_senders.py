@@ -1,7 +1,5 @@
 """Pools and correspondents in a real Postfix, with the lines for main.cf that the manual has."""
 
-from __future__ import annotations
-
 import gzip
 import re
 from contextlib import ExitStack

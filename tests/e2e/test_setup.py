@@ -1,7 +1,5 @@
 """One command turns fresh hosts with sshd into a cluster, and leaks no secret."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

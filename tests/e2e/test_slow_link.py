@@ -1,7 +1,5 @@
 """A member behind a link with little bandwidth."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """postgrey and the nodes both sync before they answer, and the benchmark's delay of syncs reaches them."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from collections.abc import Iterator

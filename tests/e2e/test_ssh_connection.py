@@ -1,7 +1,5 @@
 """`raftcluster.ssh` at a real sshd: host keys, passwords, sudo, files, and `examine` after a product's installation."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Hosts that run `serve --standalone` behind their firewalls enter and leave a cluster, while mail keeps arriving."""
 
-from __future__ import annotations
-
 import asyncio
 import smtplib
 import sys

@@ -1,7 +1,5 @@
 """A few stories of an operator, two written and some generated. `./run chaos --stories N` plays more."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

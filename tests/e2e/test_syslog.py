@@ -1,7 +1,5 @@
 """A real node's export as a real rsyslog parses it, over each transport, also when it was stopped meanwhile."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

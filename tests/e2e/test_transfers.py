@@ -3,8 +3,6 @@
 The leader's line is thin, and has a queue of a second. The results depend on time, so run this on an idle machine.
 """
 
-from __future__ import annotations
-
 import smtplib
 import statistics
 from collections.abc import Iterator

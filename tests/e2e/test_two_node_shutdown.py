@@ -1,7 +1,5 @@
 """`serve` is ended on one of two hosts, which are real processes: of this version, and beside release 0.2."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The unit under systemd, beside Debian's Postfix: order, limits, and what they must allow."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """examples/web_service.py runs as three uvicorn processes. A warehouse at the far end notes what they do."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -6,8 +6,6 @@ The senders are unknown ones that retry as sending servers do, at the next node 
 seconds, checks per second, seed].
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import random

@@ -1,7 +1,5 @@
 """Events: the catalogue, the file after crashes, and the forms for the journal and syslog."""
 
-from __future__ import annotations
-
 import array
 import errno
 import json

@@ -1,7 +1,5 @@
 """The lifecycle events of a real node. `raftcluster events` prints them even if the node is stopped."""
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

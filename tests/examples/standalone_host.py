@@ -3,8 +3,6 @@
 Each line of its input arms a failpoint.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import sys

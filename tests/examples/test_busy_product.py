@@ -3,8 +3,6 @@
 The time is itself the promise here, so leave the machine idle.
 """
 
-from __future__ import annotations
-
 import itertools
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """`./run demo --keep` passes its checks, and its nodes then answer Postfix and stop with the printed command."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The digest of held mail and its page, on a test cluster with a real SMTP server."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import os

@@ -3,8 +3,6 @@
 Each page gets names of its own, so a program fails if it uses a name that only another page defines.
 """
 
-from __future__ import annotations
-
 import queue
 import re
 import signal

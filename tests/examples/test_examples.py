@@ -3,8 +3,6 @@
 They are a product's main process with its workers, SMTP and milter, and a custom state machine on three nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import smtplib
 import struct

@@ -1,7 +1,5 @@
 """The example that measures greylist writes counts only what the cluster has written."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 tests/e2e/test_python_tutorial.py runs the page's installation, and test_mail_product_hosts.py beside it its service.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import re

@@ -1,7 +1,5 @@
 """The manifests for Kubernetes fit its published schema, and agree with each other and with the image."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster import Roster

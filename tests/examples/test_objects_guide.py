@@ -3,8 +3,6 @@
 test_queue_guide.py runs the programs about queues.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

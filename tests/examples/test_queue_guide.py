@@ -1,7 +1,5 @@
 """The programs about queues in docs/python/ready-made.md run as printed, and do what the page says."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

@@ -3,8 +3,6 @@
 tests/e2e/test_preflight.py runs the page's `preflight.py`.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """examples/watchdog.py on real nodes, and docs/python/extensions.md, whose code is taken from it or run here."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import sys

@@ -1,7 +1,5 @@
 """Products of examples/wizard go from standalone to a cluster and back, while mail, settings and triplets arrive."""
 
-from __future__ import annotations
-
 import json
 import re
 import smtplib

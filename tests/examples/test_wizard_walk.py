@@ -3,8 +3,6 @@
 For a larger sample, run `WALKS=50 SEED=2 ./run test tests/examples/test_wizard_walk.py`.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Hosts that run examples/wizard under continuous traffic, and a model of where their data belongs."""
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

@@ -4,8 +4,6 @@ The administrator and the senders use only `Client` and `Worker`. The checks com
 what the hosts have in the end, so they need no model of the steps. A seed fixes the choices, but not the timing.
 """
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

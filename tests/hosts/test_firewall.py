@@ -1,7 +1,5 @@
 """The firewall's table, foreign rules that block the port, admitted addresses, and the reconciler with a fake nft."""
 
-from __future__ import annotations
-
 import copy
 import json
 import socket

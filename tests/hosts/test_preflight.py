@@ -1,7 +1,5 @@
 """Pre-installation checks: a failing host and a remedy for each, and port tests over loopback."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

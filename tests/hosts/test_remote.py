@@ -1,7 +1,5 @@
 """Commands on other hosts through ssh, host keys, and the facts that a host reports."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

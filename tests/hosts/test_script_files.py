@@ -1,7 +1,5 @@
 """The shell scripts become complete programs when their files are read and filled in."""
 
-from __future__ import annotations
-
 import base64
 import subprocess
 from pathlib import Path

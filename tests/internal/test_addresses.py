@@ -1,7 +1,5 @@
 """All address parsers agree, and their errors show the correct format."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from ipaddress import IPv6Address

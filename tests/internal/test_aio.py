@@ -1,7 +1,5 @@
 """Every blocking method has an asyncio version, which has the same parameters and does not block the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

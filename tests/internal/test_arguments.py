@@ -3,8 +3,6 @@
 This holds in a node and in its workers alike.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from ipaddress import ip_address

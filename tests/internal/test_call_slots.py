@@ -1,7 +1,5 @@
 """Any number of tasks may read at once: all get through, or all fail soon."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """The admission rule, on a simulated clock."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

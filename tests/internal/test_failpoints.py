@@ -1,7 +1,5 @@
 """Failpoints fire only when they are armed, by a call or by an environment variable."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A process that is forked from a node's process holds none of the node's resources, and does not disturb it."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """A background job raises an alarm if, and only if, it keeps failing or its step hangs."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

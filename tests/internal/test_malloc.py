@@ -1,7 +1,5 @@
 """Freed memory returns to the operating system, from every thread's arena."""
 
-from __future__ import annotations
-
 import gc
 import os
 import re

@@ -1,7 +1,5 @@
 """Occasional work has a thread only while a step is due, and misses no step because of that."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Lists, hosts and triplets are the same in every form in which people save a sheet."""
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 from pathlib import Path

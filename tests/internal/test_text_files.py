@@ -1,7 +1,5 @@
 """Decoding gives the same text, or the same error, however the bytes are split into blocks."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Truncation of text to a size in bytes."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The holder's side of a lease: renewal, loss and notification, with simulated clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Leases on three real nodes, through changes of leader and holder."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Fencing tokens keep growing when a cluster is restored or recovered from an earlier state."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

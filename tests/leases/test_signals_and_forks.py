@@ -1,7 +1,5 @@
 """A lease whose holder is interrupted by a signal's handler, or forks."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Random calls for a node or a worker. They are taken from the tables of calls, so that no new one is left out."""
 
-from __future__ import annotations
-
 import email
 import hashlib
 import inspect

@@ -3,8 +3,6 @@
 Each prints "ready" when the test may act, and then answers each line of its input with the result of a write.
 """
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import os

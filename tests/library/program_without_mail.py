@@ -3,8 +3,6 @@
 Its arguments are an empty folder and two free ports.
 """
 
-from __future__ import annotations
-
 import ssl
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Finds the public calls of a node, so that neither a test nor the benchmark of all calls can forget a new one."""
 
-from __future__ import annotations
-
 import inspect
 from operator import attrgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """What each call needs from its host, and how to make it. `test_start.py` checks that no call is missing here."""
 
-from __future__ import annotations
-
 import inspect
 from operator import attrgetter
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 The cases come from the signatures of a node and a worker, so that no new call is left out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import inspect

@@ -1,7 +1,5 @@
 """Request ids, limits and large results in the calls of a real node and of its worker."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The node's threads block SIGPIPE, but the processes that are started on them must end with their pipeline."""
 
-from __future__ import annotations
-
 import queue
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The codec rejects malformed input, and allocates nothing for containers that declare more items than they have."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.codec import pack, unpack

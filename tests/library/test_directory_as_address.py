@@ -1,7 +1,5 @@
 """`Worker` and `Client` find their sockets in the directory that `Service` was given."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Typical first uses of a node, a service and a worker either work or are rejected with a remedy."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import resource

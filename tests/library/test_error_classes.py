@@ -1,7 +1,5 @@
 """The class of an error is the same at a node and at a worker, and a command's errors are stored as in release 1.0."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

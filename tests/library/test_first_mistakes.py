@@ -1,7 +1,5 @@
 """The errors for common beginner mistakes state the cause and the remedy."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a gateway meets: `Rejected` only for a wrong request, no failure over a remark, no wait behind other calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ The long run is:
     INTERRUPTS=20000 ./run test tests/library/test_host_process.py -k interrupts --timeout 1200
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A program that the application starts inherits none of the node's files and sockets."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """What a programmer sees in the interpreter: `help`, tab completion, reprs and signatures."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import pydoc

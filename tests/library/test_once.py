@@ -1,7 +1,5 @@
 """A retried `once` block applies its commands once, reacquires its leases, and never gets another call's result."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import hashlib

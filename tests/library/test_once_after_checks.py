@@ -1,7 +1,5 @@
 """A retry inside `once` returns the original result, even if validation would now reject the call."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

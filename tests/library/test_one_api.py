@@ -4,8 +4,6 @@ The calls are found on the node, so a new one fails here until the other handles
 compares the effects of long sequences of calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import dataclasses

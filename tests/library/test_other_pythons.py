@@ -3,8 +3,6 @@
 If it cannot be imported, it says why.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Type checkers and programs find the same public names in `raftcluster`."""
 
-from __future__ import annotations
-
 import ast
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The rejection messages of state machines are stored, so they must be identical on every node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """However a program starts its node, the node opens no port unasked, and its files stay intact and private."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess

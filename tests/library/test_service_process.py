@@ -1,7 +1,5 @@
 """A `ServiceProcess` takes the arguments of `Service`, and has its life cycle, its errors and its log."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

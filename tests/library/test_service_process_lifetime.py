@@ -1,7 +1,5 @@
 """The child of a `ServiceProcess` ends when its program does, and with nothing else."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import signal

@@ -1,7 +1,5 @@
 """Public signatures tell editors and type checkers all that they accept."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from typing import get_type_hints

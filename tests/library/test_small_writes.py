@@ -1,7 +1,5 @@
 """Small changes run in the event loop of their task or socket, and fall back to a thread for whatever may take long."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

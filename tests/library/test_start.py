@@ -3,8 +3,6 @@
 A call that lacks what it needs fails at its deadline, a wait goes on, and nothing acts on the default settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import io

@@ -1,7 +1,5 @@
 """Text taken from mail can contain any byte. A call that cannot store such text says why, and how to convert it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster import Rejected

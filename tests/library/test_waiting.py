@@ -1,7 +1,5 @@
 """Leases, queues, watches and reads wait without a thread and without polling, in a node and in a worker."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A cluster that was created without mail, as a Python program uses it."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each sequence runs under `once` at the node of one cluster and at a worker of an
 way round. `SEED=100 SCALE=40 ./run test tests/library/test_worker_parity.py` runs 2,000 sequences.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

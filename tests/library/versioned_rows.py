@@ -1,7 +1,5 @@
 """A replicated class, and one that the next release adds without a migration."""
 
-from __future__ import annotations
-
 from raftcluster.objects import Replicated, Table
 
 

@@ -1,7 +1,5 @@
 """The failpoints at which the tests of `destroy`, `rejoin` and `join --keep-data` kill a process."""
 
-from __future__ import annotations
-
 STEPS = ("destroy.record.before", "destroy.record.after", "destroy.mark.before", "destroy.mark.after")
 WIPING = (
     *(f"destroy.wipe:{count}" for count in range(1, 9)),

@@ -9,8 +9,6 @@ The rules are:
 Each cluster is built once. A case works on a copy of its directories, and runs all nodes and commands in this process.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Removal and recovery protect data that only one member has, and detect an abandoned member that still runs."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A node listens in the address family by which the members reach it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.lifecycle.bootstrap import own_addresses

@@ -1,7 +1,5 @@
 """Backing up running nodes and restoring new clusters, with real nodes, disks and certificates."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The backup file: any damage is detected, and no file is overwritten."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Generator, Iterator

@@ -1,7 +1,5 @@
 """Writes to the tables of a stopped node."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

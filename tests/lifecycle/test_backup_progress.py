@@ -1,7 +1,5 @@
 """A long backup or restore reports its progress."""
 
-from __future__ import annotations
-
 import pytest
 
 import raftcluster

@@ -1,7 +1,5 @@
 """The files of a program's own extension in a backup."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Backups by schedule, with a clock that the test sets."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands keep the rules of `damage.py`. `SEED=1000 CASES=200` tries more generated cases."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It also works with a node down, and with crashes at every step.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

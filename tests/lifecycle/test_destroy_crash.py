@@ -3,8 +3,6 @@
 No step may be done out of order.
 """
 
-from __future__ import annotations
-
 import signal
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 All credentials are still removed, and the record of the destruction is kept.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Iterator

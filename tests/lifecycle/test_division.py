@@ -1,7 +1,5 @@
 """What only one host may keep is divided exactly when a cluster is dismantled, however long that takes."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import ExitStack
 

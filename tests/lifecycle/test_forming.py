@@ -1,7 +1,5 @@
 """Forming a cluster from a list of peers and a shared secret, with real services on loopback."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import logging

@@ -1,7 +1,5 @@
 """A cluster of one joins another cluster with its greylist and its held mail."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

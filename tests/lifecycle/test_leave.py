@@ -1,7 +1,5 @@
 """Hosts leave a cluster with their data, and each held message ends up in one of the resulting clusters."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

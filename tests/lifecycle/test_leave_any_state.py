@@ -1,7 +1,5 @@
 """A host can go on alone from every state, and the two halves are then never the same cluster."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -3,8 +3,6 @@
 Otherwise a command that was acknowledged could be refused.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """State machines are added, upgraded and removed node by node. A program that does not match the data is refused."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable, Sequence

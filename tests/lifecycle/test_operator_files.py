@@ -1,7 +1,5 @@
 """`destroy` deletes all that is the node's or its extensions', and nothing else."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

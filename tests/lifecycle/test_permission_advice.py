@@ -1,7 +1,5 @@
 """Advice about a path that the node cannot use works, and keeps the owner and mode of everything that exists."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

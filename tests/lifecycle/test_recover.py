@@ -1,7 +1,5 @@
 """Recovery from a lost quorum: a survivor becomes a new cluster, and former members are refused with the reason."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

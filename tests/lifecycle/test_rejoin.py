@@ -1,7 +1,5 @@
 """`rejoin` in clusters of real nodes."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

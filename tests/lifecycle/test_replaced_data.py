@@ -1,7 +1,5 @@
 """A host that joins with its data learns which of its settings, list entries and objects the cluster replaces."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

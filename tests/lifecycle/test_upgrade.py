@@ -4,8 +4,6 @@ Versions N and N-1 run together, the last node's upgrade enables a feature, and 
 refused. The nodes are real processes. The newer version is this checkout with another number and one more feature.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a host without a quorum tells its callers, its mail log and its administrator."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """States of a growing cluster, from one node to three, for tests that run without a node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftcluster.membership.reconciliation.actions import NodeState

@@ -1,7 +1,5 @@
 """The decision on a join while members are down: it goes on, waits, or is refused at once."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

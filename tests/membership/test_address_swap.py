@@ -1,7 +1,5 @@
 """Members that take each other's addresses are all recorded at their new ones."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import permutations
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Members, tokens and certificates through the Python API, over a host of one process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Decisions about members and certificates are recorded with author, origin and reason. Other commands are not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The features of 1.0 need no member's consent, and no call fails because they are not enabled yet."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -3,8 +3,6 @@
 Members are down, sleep through a generation or are left out of it, and each of them must come back.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Events derived from changes in the cluster's tables, and how the auditor handles restarts and missed history."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Invitations, joins and rotations show no secret on the wire. Every connection passes a recorder."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The actions that `decide` returns in each state. `test_generations` covers complete rotations."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

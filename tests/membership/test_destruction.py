@@ -1,7 +1,5 @@
 """Destroying a cluster: the reconciler's decisions, the verification of tombstones, and the archive."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Verification of a generation before its endorsement, with real certificates."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from raftcluster.membership.trust import endorsement

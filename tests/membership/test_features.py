@@ -1,7 +1,5 @@
 """A feature is enabled permanently by the log entry in which the last live member reports it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

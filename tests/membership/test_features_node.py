@@ -1,7 +1,5 @@
 """A program that lacks an enabled feature refuses the cluster's data, whether from disk, a backup or a peer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

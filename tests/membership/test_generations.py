@@ -1,7 +1,5 @@
 """Simulated certificate rotations with crashes at any step, outages in any phase, and leader changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS

@@ -1,7 +1,5 @@
 """Certificate generations in clusters of real nodes and processes: while leaders change, die and are cut off."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Joining over real TLS on loopback: which requests are admitted, and which are refused."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import threading

@@ -1,7 +1,5 @@
 """Joining where names cannot be looked up. The resolver is replaced by a table."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A joiner validates the bundle that it receives. A malformed one raises a typed error and creates no node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast

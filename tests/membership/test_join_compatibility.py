@@ -4,8 +4,6 @@ The error names the difference and the allowed values. Once the joiner has corre
 The member runs in a separate process, so patches in this process affect only the joiner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Keys and trust data on disk, the initialization of the first node, and the wiping of a node."""
 
-from __future__ import annotations
-
 import datetime
 import errno
 import os

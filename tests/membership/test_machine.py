@@ -1,7 +1,5 @@
 """The cluster state machine: every allowed transition, and the error code of every refused one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 Anything that is wrong in a manifest breaks the chain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 

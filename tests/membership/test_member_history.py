@@ -1,7 +1,5 @@
 """The former names of members and the role of a removed member, as read from the audit trail."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Removing, replacing and moving members in clusters of real nodes."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

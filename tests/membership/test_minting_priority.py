@@ -1,7 +1,5 @@
 """Renewals are signed at low priority. Membership changes are not, because that is too slow on a busy host."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.membership.reconciliation import reconciler

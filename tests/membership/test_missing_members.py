@@ -1,7 +1,5 @@
 """Membership commands tell a member that is down from one that is outdated, or whose link is being replaced."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path

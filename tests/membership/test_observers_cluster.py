@@ -1,7 +1,5 @@
 """Observers in clusters of real nodes."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

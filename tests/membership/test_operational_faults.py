@@ -1,7 +1,5 @@
 """Operational faults in real clusters: wrong clocks, cloned or wiped hosts, and hosts that start late or together."""
 
-from __future__ import annotations
-
 import datetime
 import shutil
 import time

@@ -1,7 +1,5 @@
 """The product is renamed while nodes with the former name keep running."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftcluster.membership.reconciliation.actions import Alarm, Propose

@@ -1,7 +1,5 @@
 """The product of a cluster: named by the first program that opens it, and renamed node by node."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The progress text of a certificate generation."""
 
-from __future__ import annotations
-
 from raftcluster.membership.joining.admission import generation_progress
 from tests.support.certificate_simulator import three_voters
 

@@ -1,7 +1,5 @@
 """The leader gives a learner its vote only when the voters can then still link, decide and endorse."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftcluster.membership.changes import promotion

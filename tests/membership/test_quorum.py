@@ -1,7 +1,5 @@
 """A removal must leave a quorum of voters, and enough endorsers, that are up."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

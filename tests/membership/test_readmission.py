@@ -1,7 +1,5 @@
 """Requests of an isolated node that is readmitted, without real certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The reconciler repeats a step that has failed half-way, or has lost a race."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Once a voter has left, any quorum of the other voters can change the members again."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import combinations
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A running member learns of its removal over its link, because a firewall may keep it from asking afterward."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import product
 from pathlib import Path

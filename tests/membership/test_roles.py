@@ -1,7 +1,5 @@
 """The rules for observers and for changes of role, in the state machine alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.errors import Rejected, TryAgain

@@ -1,7 +1,5 @@
 """A member loses its vote only when the other voters have shown that they are a majority. Links do not show that."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

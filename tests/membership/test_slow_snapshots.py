@@ -1,7 +1,5 @@
 """Two hosts join one after the other, and a copy of the tables takes longer than a generation of certificates."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The advice for a removal that a lost voter holds up leads to a working cluster, when followed as printed."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

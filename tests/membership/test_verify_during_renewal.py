@@ -1,7 +1,5 @@
 """`certs verify` takes no lock, so the running node may replace its certificates between any two of its reads."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

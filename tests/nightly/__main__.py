@@ -1,7 +1,5 @@
 """Run pytest for each part of the nightly tests, with the seed in SEED, or else with a fresh one."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

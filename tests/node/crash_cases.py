@@ -1,7 +1,5 @@
 """The failpoints of a running node, each with the operation that reaches it."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Callable

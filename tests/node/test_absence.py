@@ -1,7 +1,5 @@
 """A call says that something does not exist only if it knows. What a node has, it shows even without a quorum."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

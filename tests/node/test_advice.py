@@ -1,7 +1,5 @@
 """An alarm advises no command that would be refused."""
 
-from __future__ import annotations
-
 import math
 import re
 import subprocess

@@ -3,8 +3,6 @@
 The node must neither stop nor report a wrong outcome. Most of these are regression tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -5,8 +5,6 @@ Nothing that was acknowledged may be missing, doubled or different on any node.
 Three processes write all the time; the log is cut all the time, so that a short absence needs a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node defers its checkpoints and overwrites its receipts in place, without losing data."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from itertools import product

@@ -3,8 +3,6 @@
 These include vendored packages, embedded interpreters, and an application's own defaults for LMDB.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Each hook of `Extension`, used and misused as a program's extension would, on real nodes."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

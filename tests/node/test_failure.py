@@ -1,7 +1,5 @@
 """The errors that callers get when a node fails permanently while their operations are in flight."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue

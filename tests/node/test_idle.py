@@ -1,7 +1,5 @@
 """An idle node releases the pages of its swept tables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

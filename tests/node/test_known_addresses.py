@@ -1,7 +1,5 @@
 """A node stores the addresses of the members' names. `tests/e2e/test_dns_outage.py` has real outages."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A read that fails until its deadline reports the cause, even if its last attempt merely times out."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Until a node has caught up for the first time, its empty tables are not served as the cluster's data."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The `Node` API, with real storage, transport and consensus."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The alarms of a cluster with many observers, on a virtual clock and network."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import combinations
 from typing import Any

@@ -1,7 +1,5 @@
 """A node detects that its host has lost the advertised address, and does not mistake NAT for such a loss."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

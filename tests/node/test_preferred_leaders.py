@@ -1,7 +1,5 @@
 """Preferred hosts and an operator's transfer, with real nodes. tests/simulation/test_placement.py has the rules."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A real node reports OK only with recent evidence, and the health check, the probe and the metrics agree."""
 
-from __future__ import annotations
-
 import math
 import re
 import threading

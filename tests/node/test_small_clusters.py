@@ -6,8 +6,6 @@ No sender waits long enough to pass, so every decision of the cluster is a defer
 one by `on_unavailable`.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterator, Sequence

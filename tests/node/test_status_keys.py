@@ -1,7 +1,5 @@
 """The keys of `raftcluster.status` where mypy does not check them: in the page's script, and in `get` and `in`."""
 
-from __future__ import annotations
-
 import re
 from importlib.resources import files
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lists of commands, and commands with ids that share an operation: each is applied once and gets its own result."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from queue import SimpleQueue

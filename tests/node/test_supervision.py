@@ -1,7 +1,5 @@
 """An exception in any background thread of a real node is logged and raises an alarm, and the thread recovers."""
 
-from __future__ import annotations
-
 import importlib
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """On a volume that cannot keep data, a new node is refused and a member raises an alarm, unless it is temporary."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """Which members bulk work waits for, with real nodes. tests/config/test_uploads.py has the sizes of its steps."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The notifications' API, including redelivery after a consumer's crash."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 No notification may be lost, and an acknowledgement counts once.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import threading

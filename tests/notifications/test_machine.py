@@ -1,7 +1,5 @@
 """The notifications' state machine, also against a simple model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

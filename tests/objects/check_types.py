@@ -3,8 +3,6 @@
 This is a part of `./run lint`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ Each type has an annotation for version 1 and one for version 2. A value is made
 test knows what version 2 must read after version 1 has written it, without asking the library.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from dataclasses import field, make_dataclass

@@ -4,8 +4,6 @@ A type is a tuple whose first item is its form. `Speller` writes the source of a
 for it, and `value_source` writes an expression for a value, so that neither has to ask the library.
 """
 
-from __future__ import annotations
-
 import sys
 from itertools import count
 from random import Random

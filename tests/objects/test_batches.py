@@ -1,7 +1,5 @@
 """Many calls of a command in one batch: each has the outcome that it would have by itself."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The library's reads pass over a bounded number of rows on the tick thread, and still see one state."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Calls that wait together travel as columns, and each gets the outcome that it would get alone."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The catalog enables commands correctly in any order of announcements, and checks the types of a class."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """An application's own decorators, above and below `@command` and `@read`."""
 
-from __future__ import annotations
-
 from functools import wraps
 
 import pytest

@@ -1,7 +1,5 @@
 """A defective command or read fails alone and says why, while the nodes go on and stay equal."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """The fast path for commands gives the same results as the conversions and checks that it skips."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from functools import cache

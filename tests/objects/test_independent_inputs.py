@@ -1,7 +1,5 @@
 """A failing job, a second limit or an earlier notification does not stop the rest, once all members run 2.0."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Nested commands: the cost of rolling them back, and the handling of unbounded recursion."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Replicated objects on real nodes and in their workers. The tests share one cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import os

@@ -5,8 +5,6 @@ A value that passes between the versions is converted exactly once, or the call 
 `SEED=100 SCALE=50 ./run test -s tests/objects/test_random_upgrades.py` runs the 50 seeds from 100 on.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Row reads on the caller's thread, and linearizable reads that share a confirmation, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter as Tally

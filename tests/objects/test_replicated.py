@@ -1,7 +1,5 @@
 """Commands, reads and tables of a replicated class, on one host in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

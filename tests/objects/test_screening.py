@@ -1,7 +1,5 @@
 """The commands that a node keeps out of the log, because the classes of the callers or of the members differ."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Replicated classes that change while their cluster runs."""
 
-from __future__ import annotations
-
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor

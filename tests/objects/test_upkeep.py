@@ -1,7 +1,5 @@
 """The catalog of an object follows the members at the cost of one announcement, however many members there are."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.objects import Dict

@@ -1,7 +1,5 @@
 """Commands that are in flight or retried while the cluster switches to the next version of a class."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The archives in which a release has left a data directory, unpacked for a test."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 import time

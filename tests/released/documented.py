@@ -1,7 +1,5 @@
 """Finds the Python names that the next release would freeze although the manual does not have them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

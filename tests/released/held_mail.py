@@ -1,7 +1,5 @@
 """A message for the quarantine, which every version is to hand back byte for byte."""
 
-from __future__ import annotations
-
 import smtplib
 
 from raftcluster import Node

@@ -3,8 +3,6 @@
 Each line of input is JSON, a method of `Member` and its arguments; each line of output its `value` or `error`.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -6,8 +6,6 @@ which the commands are pinned to a schema. In a fourth, they come in bursts, whi
 it executes code or gets a rejection that no log of an earlier release does.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from contextlib import suppress

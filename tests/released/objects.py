@@ -4,8 +4,6 @@ The logs and directories of the releases from 0.2 on hold the names and types of
 change. `later_objects` has the classes that need release 0.3.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal

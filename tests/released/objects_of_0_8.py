@@ -3,8 +3,6 @@
 As those of `objects`, this class never changes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftcluster.objects import Replicated, Table, command

@@ -3,8 +3,6 @@
 As those of `objects`, these classes never change.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import date
 from typing import Any, Literal, NotRequired, TypedDict

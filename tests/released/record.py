@@ -5,8 +5,6 @@ previous release. Of the other files, only those that it has changed are kept, a
 the rest. Files that exist are not made again.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -6,8 +6,6 @@ everything has expired. A log is kept if it executes code or gets a rejection th
 releases included.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """The releases, the files that each has recorded, and its installation from the history of this checkout."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

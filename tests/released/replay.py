@@ -1,7 +1,5 @@
 """Replay of a log through the applier. A release runs this file to record, and this version to compare."""
 
-from __future__ import annotations
-
 import lzma
 import sys
 import zlib

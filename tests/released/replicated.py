@@ -14,8 +14,6 @@ code when it moves, so they are kept only once, in `branches.json`.
     python -m tests.released.replicated --release FILE   as `record` runs it under a release
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import inspect

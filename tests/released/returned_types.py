@@ -1,7 +1,5 @@
 """Derives the types that a program can get from the public API, from the annotations of its calls and attributes."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import typing

@@ -5,8 +5,6 @@ They have large values, schemas, odd patterns, and tables at their limits.
 A scenario yields entries, each a list of commands or an `OperationOf`; they are a second apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b, sha256
 from itertools import product

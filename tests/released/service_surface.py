@@ -3,8 +3,6 @@
 The service is asked from outside, so the result does not depend on which code answers. Only `_arguments` looks inside.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

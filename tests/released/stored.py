@@ -5,8 +5,6 @@ everything in it is alive. With `--production` the archive has the directory of 
 after one greylist check.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -4,8 +4,6 @@ The archive has the data directory, the folder of the shared tables, and a backu
 mail. Its expected.json is as that of `stored`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -5,8 +5,6 @@
 surface.json.
 """
 
-from __future__ import annotations
-
 import builtins
 import importlib
 import inspect

@@ -1,7 +1,5 @@
 """A release keeps only the recordings that add something, and those of earlier releases serve for the rest."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

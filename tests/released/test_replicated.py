@@ -3,8 +3,6 @@
 All that it adds is declared, and stays hidden until its feature is enabled.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

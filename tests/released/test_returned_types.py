@@ -1,7 +1,5 @@
 """Every type that a public call returns has a public import path."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import subprocess

@@ -5,8 +5,6 @@ alive in any year. The last test uses the real clock: a cluster of one node whos
 makes its next certificate by itself.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

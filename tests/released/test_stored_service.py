@@ -1,7 +1,5 @@
 """The replicated objects, shared tables and held mail of each released format open whole, and stay usable."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

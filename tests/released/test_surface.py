@@ -1,7 +1,5 @@
 """What the manual of the newest release shows still works, unless the changelog has an upgrade step for it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The calls that each socket is expected to allow."""
 
-from __future__ import annotations
-
 OTHER_USER = 54_321
 RIGHTS = {
     "read change workers": """status config.revision config.reports lease.list notifications.follow notifications.list

@@ -1,7 +1,5 @@
 """Blocks a server's event loop, so that its clients get no answers."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import contextmanager
 

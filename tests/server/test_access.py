@@ -1,7 +1,5 @@
 """Secrets are redacted for the read group. tests/e2e/test_operators.py tests the permissions of real users."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Streams of large values use bounded memory, and a stalled reader does not block other clients."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from contextlib import AsyncExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """Calls that find no free thread wait for one, within their deadlines and with bounded memory."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

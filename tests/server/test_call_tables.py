@@ -1,7 +1,5 @@
 """The tables of calls generate methods that check their arguments, and that can decode their results."""
 
-from __future__ import annotations
-
 import inspect
 from dataclasses import dataclass, field
 from operator import attrgetter

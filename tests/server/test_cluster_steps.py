@@ -1,7 +1,5 @@
 """A service with `standalone` takes the steps of `Client.cluster`, and goes on alone when it loses its cluster."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import ExitStack

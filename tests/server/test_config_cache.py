@@ -1,7 +1,5 @@
 """The socket server's cached configuration responses always match those of the node."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import closing

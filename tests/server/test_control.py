@@ -1,7 +1,5 @@
 """The control socket: calls, errors, access and hostile clients."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

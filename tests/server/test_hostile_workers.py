@@ -1,7 +1,5 @@
 """The node's side of the worker socket, with clients that break its rules or exceed its limits."""
 
-from __future__ import annotations
-
 import gc
 import struct
 import threading

@@ -5,8 +5,6 @@ calls that the node offers. The oracle does not ask whether a call was refused: 
 after, and looks for their values in the answer.
 """
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import os

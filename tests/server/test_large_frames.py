@@ -1,7 +1,5 @@
 """Limits on the work that one client frame can cause, in decoding and in reads."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Whatever can be stored can be listed: an answer that exceeds a frame arrives in parts."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

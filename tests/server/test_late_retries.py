@@ -1,7 +1,5 @@
 """A worker's retry never applies a change twice, even if the cluster has evicted the first attempt's result."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from concurrent.futures import Future, ThreadPoolExecutor

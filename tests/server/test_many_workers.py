@@ -1,7 +1,5 @@
 """A node in a program's own process serves all workers of its host, as far as its open files allow."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

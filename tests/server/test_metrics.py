@@ -1,7 +1,5 @@
 """The latency histograms, and the collector for an application's own registry."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import subprocess

@@ -1,7 +1,5 @@
 """A worker outlives its node's cluster. Nothing that it learned there may give a wrong answer in the next one."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A node and a client refuse each other below the oldest revision of the protocol, and say how to go on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """However a result is packed, its client gets the plain form of it."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from dataclasses import dataclass

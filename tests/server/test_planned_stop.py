@@ -1,7 +1,5 @@
 """A planned stop of one of two real nodes: the other one goes on alone, and the vote comes back."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Calls wait while a service restarts its node, however short their deadlines. tests/e2e has this with Postfix."""
 
-from __future__ import annotations
-
 import asyncio
 import smtplib
 import socket

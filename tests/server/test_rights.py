@@ -3,8 +3,6 @@
 The peer credentials are faked here. tests/e2e/test_operators.py has real users.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, closing
 

@@ -1,7 +1,5 @@
 """What a running service discloses, and to whom, as docs/background/security.md states it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing

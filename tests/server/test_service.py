@@ -1,7 +1,5 @@
 """`Service` in a program that has work of its own in the main thread."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

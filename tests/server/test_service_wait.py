@@ -1,7 +1,5 @@
 """`Service.await_stop` ends for the same reasons as `Service.wait`, and can be canceled."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker's calls time out promptly if its node does not respond, and writing to the mail log does not block mail."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

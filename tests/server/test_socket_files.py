@@ -1,7 +1,5 @@
 """A node recreates a deleted Unix socket or raises an alarm, and never touches the sockets of other programs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

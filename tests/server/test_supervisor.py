@@ -1,7 +1,5 @@
 """Reports to the service manager."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

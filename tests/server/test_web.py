@@ -1,7 +1,5 @@
 """The web server of real nodes. tests/long/monitoring adds a browser and Prometheus."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

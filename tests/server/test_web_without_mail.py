@@ -1,7 +1,5 @@
 """The web server of a cluster without mail, and what a program's own extension adds to it."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

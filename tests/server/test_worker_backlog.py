@@ -1,7 +1,5 @@
 """Mail log entries and counts that a worker queues while its node is unreachable are delivered later, exactly once."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

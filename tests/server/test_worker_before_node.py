@@ -1,7 +1,5 @@
 """A worker in a process that has never reached its node."""
 
-from __future__ import annotations
-
 import copy
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """A worker passes a list of mails as a list, and each mail gets the answer that it would get as a single check."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

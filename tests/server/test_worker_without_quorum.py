@@ -1,7 +1,5 @@
 """A worker's own `on_unavailable` at a node that answers, but has no quorum."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 

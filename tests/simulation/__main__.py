@@ -25,8 +25,6 @@ The exit code is 1 if a run has violated anything; each such run is named, with 
 it is also 1 if some kind of fault never occurred.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

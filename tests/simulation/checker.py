@@ -7,8 +7,6 @@ Violations are named as in the Raft paper: *election safety*, *leader append-onl
 completeness*, *state machine safety*. Durability is checked as well.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 

@@ -15,8 +15,6 @@ not hold. While both run, the member has two votes, and two majorities may decid
 stay apart and say so; such runs are counted as `forks`. Without a fork the first two rules hold.
 """
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from tests.simulation import progress

@@ -1,7 +1,5 @@
 """Undo a simulation's changes to the process after each test: other tests run real nodes, and read logs."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 

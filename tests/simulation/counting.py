@@ -8,8 +8,6 @@ after that node was killed and is back. Now and then it asks once more after the
     python -m tests.simulation --kills 200
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, Final, NamedTuple
 

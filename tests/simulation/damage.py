@@ -4,8 +4,6 @@ Each run has one of `CASES`. In all of them no node with sound tables is exclude
 damage, and the cluster goes on.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.simulation.light_cluster import LightCluster, LightNode

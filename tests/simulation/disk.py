@@ -9,8 +9,6 @@ s and rarely up to 2 s; `slow` is the same, but often takes up to 2 s. With `cra
 with `second` always about a second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from raftcluster.storage.ports import Record

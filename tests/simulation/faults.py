@@ -1,7 +1,5 @@
 """Injected faults, and the operator's changes during them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 This only watches: it draws no random number, sends nothing and takes no time, so a seed's run is the same without it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

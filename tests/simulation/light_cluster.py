@@ -3,8 +3,6 @@
 Network and disks are those of the full simulation. The only state machine is the ledger, and nothing is checked here.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from dataclasses import replace

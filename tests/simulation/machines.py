@@ -1,7 +1,5 @@
 """The ledger, a state machine whose contents reveal reordered, repeated, lost and undone writes."""
 
-from __future__ import annotations
-
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.machine import ReadTables, Tables

@@ -11,8 +11,6 @@ These rules are checked here:
   every member's clock.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from functools import partial

@@ -6,8 +6,6 @@
 unnecessary.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

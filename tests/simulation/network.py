@@ -8,8 +8,6 @@ block is lifted, unless the connection was given up meanwhile.
 Processes may be at a distance, on lines that lose packets. A lost packet holds up all that is behind it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ A handle blocks, and the simulation has only one thread. So each method is calle
 what it asks of its node, and again with the node's answer.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Mapping

@@ -6,8 +6,6 @@
 * The observers then return without a further generation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """One simulated node: a replica, its two stores, its clocks, and the loop that drives it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager

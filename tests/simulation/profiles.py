@@ -1,7 +1,5 @@
 """The simulation's profiles. A profile selects the faults and the workload, and the seed decides the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random

@@ -4,8 +4,6 @@ A follower's link to the leader may stall, in that direction alone, while the le
 that leader, so there the rule is met by a later change through another process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ Two processes link when each trusts what the other presents, and has its pin. A 
 wall clock, and the date is kept in the root. As between real members, dates never keep two processes from linking.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -8,8 +8,6 @@ A *digest* is the sum of the hashes of all rows. Digests are comparable only wit
 only there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from itertools import takewhile
 from typing import Any, Final

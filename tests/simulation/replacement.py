@@ -4,8 +4,6 @@ The newcomer starts as a learner, becomes a voter once it has caught up, and onl
 vote. A leader that is to go hands over first. What is refused or lost is tried again, for as long as it takes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Client requests for leases, notifications, lists and held messages, and their follow-ups: renew, release, read on."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -25,8 +25,6 @@ continuation of its own, and it follows. That has two outcomes, which the first 
 Neither excuses an alarm about nodes that are alike, nor lets nodes work together that differed before they met.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from itertools import combinations, product
 

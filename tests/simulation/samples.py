@@ -1,7 +1,5 @@
 """How many seeds of each profile are run each night. tests/GUARANTEES.md publishes these numbers."""
 
-from __future__ import annotations
-
 from tests.simulation import clones, rollbacks
 from tests.simulation.profiles import PROFILES
 from tests.simulation.simulation import LIGHT

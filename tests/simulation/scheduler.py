@@ -1,7 +1,5 @@
 """The discrete-event scheduler: virtual time, the event queue, and the seeded random generator."""
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Callable

@@ -16,8 +16,6 @@ schedule runs on either::
 Disks are reliable and links are ordered unless a schedule changes that, so any failure is the engine's.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import logging
 from abc import ABC, abstractmethod

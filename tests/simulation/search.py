@@ -4,8 +4,6 @@ Every message draws random numbers, so a change of the product gives each seed a
 no single seed. It searches, which suits a defect that shows in at least one of 30 runs. A rarer one needs a script.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

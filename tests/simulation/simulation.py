@@ -1,7 +1,5 @@
 """One simulation run: a fault phase, a healing phase, and the final checks."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator

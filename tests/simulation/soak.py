@@ -7,8 +7,6 @@ product's, so that a day fits into minutes. Once a minute the size of every cont
 The containers are found by walking through the replica's objects, so unforeseen growth shows too.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Set, Sized

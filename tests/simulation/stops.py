@@ -8,8 +8,6 @@ These rules are checked here, beside those of every run:
 * In a run without other faults, the partner of a stopped node never lacks a quorum, if it was linked at the stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final

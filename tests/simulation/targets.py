@@ -6,8 +6,6 @@
     python -m tests.simulation --targets
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """The log is retained for a lagging member, within limits, and is sent no faster than it is acknowledged."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulation's checkers detect violations that are injected into a node or into a history."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

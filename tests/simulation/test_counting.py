@@ -3,8 +3,6 @@
 The run must also detect a cluster that forgets its results.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.consensus.operations import Ring

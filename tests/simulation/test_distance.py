@@ -1,7 +1,5 @@
 """Latency and elections in a cluster of distant hosts, with the product's timeouts and a virtual clock."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ Find the cause of every seed that fails, and add a test that fails without the f
 the next change of the product gives it another run.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.samples import EACH_NIGHT

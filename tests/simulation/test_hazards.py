@@ -4,8 +4,6 @@ The run on the stock engine proves that our guard is still needed: it fails as s
 schedule no longer triggers the fault. Docstrings describe what goes wrong on the stock engine.
 """
 
-from __future__ import annotations
-
 import gc
 import struct
 from collections import Counter

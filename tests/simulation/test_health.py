@@ -1,7 +1,5 @@
 """The health and catch-up checkers, in a run with a joining host whose snapshot never arrives."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

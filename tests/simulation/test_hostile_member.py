@@ -4,8 +4,6 @@ No node may stop, lose data, or accept from a follower a message that only the l
 regression tests.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

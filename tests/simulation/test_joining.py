@@ -1,7 +1,5 @@
 """Scripted simulations in which a host joins while voters are down. All rules of the checker apply throughout."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

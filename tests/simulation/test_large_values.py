@@ -6,8 +6,6 @@ No node may ever have an incomplete value, all must have the same values, the ch
 upload that was never set must be gone in the end.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Each guard is necessary: a known seed or schedule fails without it, and passes with it."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

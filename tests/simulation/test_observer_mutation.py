@@ -1,7 +1,5 @@
 """Each mechanism for observers is necessary: a known seed fails without it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.modules import run_module

@@ -1,7 +1,5 @@
 """Leader placement in clusters with unequal link delays: the leadership moves to the best host, and stays there."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from functools import partial
 

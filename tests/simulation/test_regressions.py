@@ -1,7 +1,5 @@
 """Regression tests for defects that the simulation found, each as a scripted schedule."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The checkers of leases, notifications, lists and held messages each detect an injected violation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

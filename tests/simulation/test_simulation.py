@@ -1,7 +1,5 @@
 """Tests of the simulator itself: every profile passes, and a seed always gives the same run."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

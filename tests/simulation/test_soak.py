@@ -1,7 +1,5 @@
 """A short run of the virtual soak test, and tests of how it measures growth."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.long.soak.virtual import VirtualSoak, grew, reachable

@@ -3,8 +3,6 @@
 Simulated clients are too few to keep a leader busy. So here a leader counts as busy from its third entry on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Short runs of the quantitative guarantees and of the soak test. `--targets` does all 200 runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.soak import Soak

@@ -1,7 +1,5 @@
 """The cluster time checker allows a jump at a change of leader only if there is a reason for it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.timekeeping import ClusterTimeChecker, Sample, TimeMetadata

@@ -7,8 +7,6 @@ Real replicas, guard and machines, at the product's own time-outs, under a virtu
 true simulated seconds, and no node's clock is right (each runs at its own rate, up to half a second off).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import product

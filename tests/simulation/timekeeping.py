@@ -22,8 +22,6 @@ exception is when all those nodes have restarted in the meantime, and the peer t
 older term. Cluster time may then *leap* forward by as much as it was late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 

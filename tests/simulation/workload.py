@@ -4,8 +4,6 @@ The checker compares the results with the reference model. This module tracks wh
 exactly-once execution, operations that were never applied, and linearizable reads.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from functools import partial

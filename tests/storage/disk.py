@@ -8,8 +8,6 @@ written since its file's last sync may or may not reach the disk, and so may eac
 directory's last sync. A seed decides everything. All calls must come from one thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

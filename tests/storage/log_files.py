@@ -1,7 +1,5 @@
 """Helpers that write, read and describe a log in files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Simple reference models of the stores, and random histories to apply to both a model and a store."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Generated snapshot content, for the install tests and their child process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftcluster.storage.ports import Row

@@ -5,8 +5,6 @@ a full disk it becomes one of /dev/full, where every write fails with ENOSPC. Fo
 /dev/null, where writes succeed and fdatasync fails, and the log's becomes one that cannot be written to.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext

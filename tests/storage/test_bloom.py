@@ -1,7 +1,5 @@
 """Bloom filters: no false negatives, few false positives."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Range digests differ only around the rows that differ."""
 
-from __future__ import annotations
-
 from itertools import islice, pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """The data directory: validation, locking, permissions, and atomic and durable file updates."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """The effects of installing a snapshot on memory and on concurrent readers."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

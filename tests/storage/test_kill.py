@@ -1,7 +1,5 @@
 """After SIGKILL, a store holds a prefix of the submitted writes, which includes all that were reported durable."""
 
-from __future__ import annotations
-
 import random
 from itertools import islice
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node's local data survives restarts, and is not replicated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 The tests cover its format, its frames and segments, torn and damaged frames, and a full disk.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from itertools import pairwise

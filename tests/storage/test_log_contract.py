@@ -1,7 +1,5 @@
 """The contract of `Log`, for the log in files and for the one in memory."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from itertools import islice

@@ -7,8 +7,6 @@ was once durable, which means that it was reported so or was read by an earlier 
 how many directories are tried, each in about ten processes.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading

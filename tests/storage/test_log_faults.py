@@ -1,7 +1,5 @@
 """The file-based log under failing system calls and short writes."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

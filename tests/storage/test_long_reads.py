@@ -1,7 +1,5 @@
 """Long reads pin LMDB pages. They are aborted before they fill the disk, and free pages count as free space."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Generator, Iterator

@@ -1,7 +1,5 @@
 """Fault injection in the in-memory stores: delayed, torn and lost writes, a full disk, and I/O errors."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """The overlay against a dictionary: any sequence of operations, generations and installs."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

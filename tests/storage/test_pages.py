@@ -1,7 +1,5 @@
 """An LMDB file may end before its unwritten pages. It is corrupt if a page in use is missing or damaged."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node that starts reads its tables once, if the host's memory allows."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from pathlib import Path

@@ -3,8 +3,6 @@
 A unit is the set of changes in one checkpoint. The tests use small bounds, so that runs and sweeps are frequent.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import threading

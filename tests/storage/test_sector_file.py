@@ -1,7 +1,5 @@
 """A file that is overwritten in place only when no crash can tear one of its parts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Torn writes are distinguished from damage, wherever in its sectors a frame begins and ends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from random import Random

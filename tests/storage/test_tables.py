@@ -1,7 +1,5 @@
 """The LMDB store beyond the contract of `TableStore`: external readers, new tables, and resource limits."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

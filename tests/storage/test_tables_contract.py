@@ -1,7 +1,5 @@
 """The contract of `TableStore`, for LMDB and for the store in memory."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing

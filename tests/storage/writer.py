@@ -3,8 +3,6 @@
 It is started as a `ForkedChild`, with the arguments PATH and SEED.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

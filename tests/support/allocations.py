@@ -1,7 +1,5 @@
 """Measures allocated memory, which shows needless copying regardless of the machine's speed."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 

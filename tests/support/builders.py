@@ -1,7 +1,5 @@
 """Builds a feature's API on a host without Raft, as a node or an extension does on a real one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Makes `caplog` wait for the library's queued records, so that a test can read them as soon as they are logged."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -5,8 +5,6 @@ too: a certificate is just a generation number. A seeded random generator choose
 and when a node crashes. Tests take nodes down with `CertificateSimulator.stop`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from itertools import pairwise

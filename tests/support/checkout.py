@@ -1,7 +1,5 @@
 """The files of this checkout, for the tests of conventions."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Child processes for tests and benchmarks. Reads have timeouts, and no child outlives its parent."""
 
-from __future__ import annotations
-
 import queue
 import subprocess
 import sys

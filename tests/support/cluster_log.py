@@ -1,7 +1,5 @@
 """Two replicas of `ClusterMachine` without nodes, for unit tests of membership."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from hashlib import sha256
 from typing import Any

@@ -3,8 +3,6 @@
 `FakeRaft` replaces Raft: every proposal is applied immediately, and all nodes read the same tables.
 """
 
-from __future__ import annotations
-
 import copy
 import threading
 import time

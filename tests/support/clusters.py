@@ -1,7 +1,5 @@
 """A variant of `raftcluster.testing.Cluster` for tests that damage nodes and inspect intermediate states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs the `raftcluster` command in the test's process."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from subprocess import CompletedProcess
 

@@ -4,8 +4,6 @@ It counts entries, fsyncs, messages and bytes, which hardly depend on the machin
 process, as in the test that compares these counts with recorded bounds.
 """
 
-from __future__ import annotations
-
 import queue
 import time
 from collections import Counter

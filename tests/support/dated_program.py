@@ -1,7 +1,5 @@
 """Runs a command line as `terminal_program` does, in a process whose wall clock libfaketime has shifted."""
 
-from __future__ import annotations
-
 import os
 
 from raftcluster.internal import failpoints

@@ -1,7 +1,5 @@
 """The example of the digest on a test cluster, with a real SMTP server in place of Postfix."""
 
-from __future__ import annotations
-
 import email.policy
 import json
 import re

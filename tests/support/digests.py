@@ -1,7 +1,5 @@
 """The digests of all tables of a store, to compare stores with each other."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from raftcluster.storage.digest import Range, Ranges, table_digest

@@ -1,7 +1,5 @@
 """The libraries that shift the wall clock of a process. libfaketime's variables say by how much."""
 
-from __future__ import annotations
-
 import importlib.util
 from pathlib import Path
 

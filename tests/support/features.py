@@ -1,7 +1,5 @@
 """The features that a test has declared, and nodes that lack some of the library's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

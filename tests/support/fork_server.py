@@ -6,8 +6,6 @@ This saves the imports, which are most of what a node costs in a test.
 message asks for a new process.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

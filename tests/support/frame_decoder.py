@@ -1,7 +1,5 @@
 """Feeds bytes to a frame decoder without a socket."""
 
-from __future__ import annotations
-
 from raftcluster.transport.frames import Decoder
 
 

@@ -1,7 +1,5 @@
 """Runs an application that embeds the library on loopback: its main processes, and the workers in examples/."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A quarantine without a node, whose messages are in memory, for the tests of the search."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 from collections.abc import Sequence

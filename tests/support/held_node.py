@@ -1,7 +1,5 @@
 """A node whose checks stay in flight for as long as a test needs."""
 
-from __future__ import annotations
-
 import threading
 
 from tests.support.builders import log_verdicts_to

@@ -1,7 +1,5 @@
 """Helpers for all tests."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random

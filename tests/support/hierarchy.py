@@ -1,7 +1,5 @@
 """Identities and certificates for tests, in any number of clusters and generations, with keys made once per process."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Lets a test reach the limit of a history with a few changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.internal import limits

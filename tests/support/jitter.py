@@ -5,8 +5,6 @@ The seed fixes the sequence of pauses, but not which thread gets which. A pause 
 election timeout.
 """
 
-from __future__ import annotations
-
 import select
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds the leader of a test's cluster, however its nodes are run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ It behaves like the real host wherever an API could notice: commands and results
 command is rolled back, results are cached by request id, and callbacks run on the applying thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """A node's APIs on top of `LocalHost`, for tests of the control socket and its clients."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import fields
 from typing import Any

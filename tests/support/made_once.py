@@ -1,7 +1,5 @@
 """A fixture for costly files that all workers of a run share."""
 
-from __future__ import annotations
-
 import fcntl
 import tempfile
 from collections.abc import Callable

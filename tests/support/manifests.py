@@ -1,7 +1,5 @@
 """Reads the manifests for Kubernetes, and the variables of the image that they run."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Follows the links in Markdown as GitHub does."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

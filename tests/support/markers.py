@@ -4,8 +4,6 @@ A plain `pytest` runs the quick tests, which have no marker. Any selection also 
 are marked `root` or `nightly` run only if their file, their marker or their part is named.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import fcntl
 import importlib

@@ -1,7 +1,5 @@
 """Builds the members' API, the admission and the certificates' API on a host without Raft."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path

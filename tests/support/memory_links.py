@@ -7,8 +7,6 @@ Here a certificate is any bytes, its pin is their SHA-256, and a root is the res
 same pure code (`handshake.py`) as in the mesh.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter, deque
 from collections.abc import Collection, Mapping, Sequence

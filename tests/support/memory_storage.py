@@ -17,8 +17,6 @@ keeps its keys in a sorted list.
 Thread: none of its own; all calls from one thread.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left, insort
 from collections import deque

@@ -1,7 +1,5 @@
 """Meshes on loopback that the test polls itself, and a TLS client that can send them arbitrary frames."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Runs one of the checkout's programs as the body of a test."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

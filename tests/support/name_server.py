@@ -3,8 +3,6 @@
 Use it as `with NameServer() as server: Node.open(..., nameservers=server.address)`.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The parts of the nightly run. A test's marker names its part, and this table says how pytest runs each."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -3,8 +3,6 @@
 The nodes are searched for, so that no test has to register them, and a test that passes pays nothing.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import threading

@@ -1,7 +1,5 @@
 """A `Dict`, a `Counter` and a `Queue`, and the requests that the clients of simulation and chaos runs make of them."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Generator, Iterable

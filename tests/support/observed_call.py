@@ -1,7 +1,5 @@
 """Shows the values from which a condition computed its result, because that result is usually just `False`."""
 
-from __future__ import annotations
-
 import reprlib
 import sys
 from collections import deque

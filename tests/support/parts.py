@@ -1,7 +1,5 @@
 """Reaches the working objects behind the public ones. Programs that run under a release import it, too."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any

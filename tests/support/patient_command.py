@@ -3,8 +3,6 @@
 Importing this module changes the deadlines for the whole process.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from raftcluster.internal import limits

@@ -1,7 +1,5 @@
 """A low-level client of the Postfix policy protocol, over a real socket."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from types import TracebackType

@@ -1,7 +1,5 @@
 """What a node of a cluster with mail runs: its state machines, features, calls and kinds of events."""
 
-from __future__ import annotations
-
 from raftcluster.assembly.operations import load_mail
 from raftcluster.config.machine import FEATURES as CONFIG_FEATURES
 from raftcluster.events.catalogue import CATALOGUE

@@ -1,7 +1,5 @@
 """The programs and commands that are printed on the pages in docs/python/."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 

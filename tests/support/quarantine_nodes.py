@@ -1,7 +1,5 @@
 """Helpers for tests that hold mail on a real node, back it up and restore it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A frame-level client of a node's Unix sockets."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import Any

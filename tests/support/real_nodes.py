@@ -1,7 +1,5 @@
 """Fixtures for tests of real nodes. A file of such tests has `pytestmark = pytest.mark.usefixtures("real_nodes")`."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Syslog receivers on real UDP, TCP and TLS sockets, which a test can stop, stall and restart."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

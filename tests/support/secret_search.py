@@ -1,7 +1,5 @@
 """Searches recorded traffic for private keys and tokens, in each of their encodings."""
 
-from __future__ import annotations
-
 import base64
 
 from cryptography.hazmat.primitives import serialization

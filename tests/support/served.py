@@ -1,7 +1,5 @@
 """Clusters of real `raftcluster serve` processes on the loopback, as an init system would run them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

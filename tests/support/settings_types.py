@@ -1,7 +1,5 @@
 """Defines the same type of settings with msgspec or with pydantic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes the same rows in the forms in which people save or type a sheet."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """A fake remote shell that reports fixed host facts. Tests of `LocalShell` and ssh run the real script."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

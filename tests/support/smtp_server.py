@@ -1,7 +1,5 @@
 """A small SMTP server that records every line verbatim, and sends configurable replies."""
 
-from __future__ import annotations
-
 import asyncio
 import smtplib
 from collections.abc import Callable

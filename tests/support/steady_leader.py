@@ -1,7 +1,5 @@
 """Keeps a busy machine from changing the leader of real nodes, for tests that assert who leads or in which term."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """A TCP proxy that records the traffic in both directions, as an eavesdropper would see it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Importing this module gives the process long deadlines, and keeps its events out of the host's system log.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

@@ -1,7 +1,5 @@
 """Command lines as a user types them, each run in a process of its own."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

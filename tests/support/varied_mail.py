@@ -1,7 +1,5 @@
 """Random mail that a greylist with its defaults has not seen, and so defers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from string import ascii_lowercase

@@ -1,7 +1,5 @@
 """A cluster without mail that has a web server, and a program's own extension with a card on its status page."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

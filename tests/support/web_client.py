@@ -1,7 +1,5 @@
 """A client of a node's web server that verifies its certificate, and nodes that serve it."""
 
-from __future__ import annotations
-
 import json
 import smtplib
 import ssl

@@ -1,7 +1,5 @@
 """The time zone of the test's process."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """State machines for `test_replay`. They have a module of their own, so that a replay need not import pytest."""
 
-from __future__ import annotations
-
 import os
 import struct
 import time

@@ -1,7 +1,5 @@
 """`raftcluster.testing.Cluster` as applications use it, with the default deadlines and nothing patched."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """The fixture `raft_cluster`, in the pytest of another project."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """`Cluster.check` repeats the commands of the program's own state machines in another process."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

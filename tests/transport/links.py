@@ -1,7 +1,5 @@
 """Both implementations of `Links`, two or more nodes each, under one interface."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 

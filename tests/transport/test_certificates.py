@@ -1,7 +1,5 @@
 """The properties of certificates, requests and tokens, and the data that leaves the minting child."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import os

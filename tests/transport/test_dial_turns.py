@@ -1,7 +1,5 @@
 """Low-priority dials are staggered, and all others start immediately."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.transport import dial_turns

@@ -1,7 +1,5 @@
 """Frames round-trip however the stream is split, and invalid ones are rejected before they use up resources."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from functools import partial

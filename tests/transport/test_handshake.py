@@ -1,7 +1,5 @@
 """Hellos and refusals: each difference has its own reason, and says what differs and what is allowed."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

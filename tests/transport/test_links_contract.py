@@ -1,7 +1,5 @@
 """The contract of `Links`, for the mesh and for the in-memory links."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The listener keeps accepting when the process runs out of descriptors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

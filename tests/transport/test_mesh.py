@@ -1,7 +1,5 @@
 """The mesh on loopback with well-behaved peers: addresses, restarts, streams, joining and cleanup."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -1,7 +1,5 @@
 """Hostile peers on loopback. Each refusal is logged with its peer and reason, and members can still communicate."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import logging

@@ -1,7 +1,5 @@
 """Reconnecting to a peer: at once, or with exponential backoff."""
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

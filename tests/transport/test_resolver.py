@@ -1,7 +1,5 @@
 """The name comes first, and the last answer serves while lookups fail or hang."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A stream saturates the network path without building a long queue."""
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Dialling a name that has several addresses, and finding the name of an address."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """All listeners mean the same by "all addresses"."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 

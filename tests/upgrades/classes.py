@@ -1,7 +1,5 @@
 """A generated product whose next release changes the items of a dict and a queue, with callers and a checker."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import types

@@ -4,8 +4,6 @@ There are two rules. Every acknowledged value reads right afterwards. Each host 
 that works.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

@@ -7,8 +7,6 @@ acknowledged value must read right afterwards. Each host must start, or be refus
 changes and the steps, but not how the threads interleave.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

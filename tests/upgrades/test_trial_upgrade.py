@@ -10,8 +10,6 @@ the product may get another msgspec or pydantic. The rules are:
 `SEED=100 SCALE=10 ./run test tests/upgrades/test_trial_upgrade.py` runs the 100 seeds from 100 on.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress

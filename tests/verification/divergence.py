@@ -1,7 +1,5 @@
 """Helpers that put a cluster under load, and make the tables of one node diverge."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

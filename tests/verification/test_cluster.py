@@ -1,7 +1,5 @@
 """`verify` on real clusters: it passes on healthy nodes, even under load, and locates injected corruption."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

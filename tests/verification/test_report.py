@@ -1,7 +1,5 @@
 """The comparison of answers, the verdict, and malformed answers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Verification on replicas in memory, and the inspection of rows by their machines."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The closed loop of both sides: each answer submits the next call from its callback. It imports neither library."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The measured objects."""
 
-from __future__ import annotations
-
 from raftcluster.objects import Counter, Dict
 
 

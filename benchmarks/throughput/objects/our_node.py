@@ -5,8 +5,6 @@
 ["run", in flight, seconds, warm-up, work]          -> see `Loop.run`
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from functools import partial

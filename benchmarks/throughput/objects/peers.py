@@ -1,7 +1,5 @@
 """Three processes of either library, as a `load.Peer`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 SETTINGS are the arguments of `SyncObjConf` as JSON. It takes "status" and "run" as `our_node` does.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

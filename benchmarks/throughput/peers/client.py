@@ -1,7 +1,5 @@
 """The native load client: compiled once a run, from `benchmarks/go/client`, against Debian's packaged libraries."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ All waiting checks share an entry, which is on the disks of a majority before an
 collect in memory, and are written to bbolt twice a second.
 """
 
-from __future__ import annotations
-
 from benchmarks.support import go
 from benchmarks.throughput.peers import client
 from benchmarks.throughput.peers.nodes import NAMES, NODES, START_SECONDS, Nodes

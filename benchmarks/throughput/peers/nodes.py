@@ -1,7 +1,5 @@
 """Three node processes with the callers inside, driven by the JSON lines of `benchmarks.throughput.caller`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 They use mutual TLS, and a majority has done an fsync before each answer.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ A check is one upsert, and an answer means that it is on the disks of the primar
 to run as root, so root starts them as the user `postgres` that Debian's package has made.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

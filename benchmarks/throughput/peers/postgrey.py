@@ -1,7 +1,5 @@
 """postgrey with its defaults: one host, no replication, and a Berkeley DB that it syncs before each answer."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import replace

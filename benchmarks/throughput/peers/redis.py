@@ -4,8 +4,6 @@ A check is a Lua script on the primary, followed by `WAIT 1`, which returns when
 With this setting the replica syncs it to its own file before it acknowledges, although Redis 7.0 does not promise that.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Valkey: set up like Redis, with `WAITAOF 1 1 0` after `WAIT`, which promises the disks of a majority."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Our nodes and Redis, each called over Unix sockets by the processes of `benchmarks.throughput.workers`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from functools import partial

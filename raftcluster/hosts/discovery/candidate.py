@@ -3,8 +3,6 @@
 A `Sighting` is one source's record of a host. A `Candidate` is the result of merging all sightings of one host.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final

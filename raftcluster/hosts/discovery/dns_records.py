@@ -4,8 +4,6 @@ MX records (RFC 5321, section 5.1) name the hosts that receive a domain's mail; 
 records (RFC 2782) for `_raftcluster._tcp.DOMAIN` name nodes and their ports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final

@@ -5,8 +5,6 @@ same host, existing cluster membership, trust realms and clock skew. A host that
 along with the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median

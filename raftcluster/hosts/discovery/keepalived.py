@@ -4,8 +4,6 @@ keepalived does not publish which peers are up, so their state is `LISTED`. An i
 peers. The configuration id is assumed to be keepalived's default, the first label of the host name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

@@ -7,8 +7,6 @@ $NAME=value             defines $NAME and ${NAME}, expanded on use; a trailing b
 ~SEQ(..), ~LST(..) ...  repeats the rest of the line for each number or value
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from posixpath import dirname, join

@@ -6,8 +6,6 @@ Loopback addresses are ignored, because a host's own name often resolves to one 
 candidate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_address

@@ -5,8 +5,6 @@ port follows. A file may list any number of hosts per line, separated by spaces,
 comment. It may also be a sheet, whose header names the column `host`, and optionally `port` and `user`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -9,8 +9,6 @@ corosync can find nodes by multicast. In that case an absent node could be eithe
 as down.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple

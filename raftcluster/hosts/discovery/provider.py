@@ -1,7 +1,5 @@
 """The discovery provider interface, and loading of installed providers by entry point."""
 
-from __future__ import annotations
-
 import glob
 import os
 import platform

@@ -4,8 +4,6 @@ ssh_config only determines how to log in. Members still connect to a host by its
 `HostName` may be on a management network, or be the local end of a tunnel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Host discovery: queries the providers, merges their results, and probes each host's ports. Read-only."""
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Iterable, Sequence

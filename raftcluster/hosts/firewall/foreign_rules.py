@@ -9,8 +9,6 @@ tables. A managing program rewrites the rules from its own records, and those re
 was added with nft. For example, iptables-save 1.8.7 omits nft's port match, so the next restore opens every port.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ nft's JSON shows only the name of an iptables extension (`xt`), so "accept estab
 connections" look the same. `iptables-nft-save` prints the same rules in the same order, but with their options.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Wrapper for the `nft` command, using its JSON interface and no shell."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -16,8 +16,6 @@ A removed member stays admitted for a limited time, so that it can ask and learn
 were remembered for it count. Its name is not looked up again, because it may lead to someone else's host by then.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -12,8 +12,6 @@ chain is stateless, so a removed address is cut off immediately.
 This module is pure: no clock, no I/O.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A match on something unknown (an address, a mark, a named set, an extension) may
 are followed. The rules are in nft's JSON format, described in libnftables-json(5).
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -10,8 +10,6 @@ anything from the artefact, and installs only from these files.
 `artefact_build` makes an artefact.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import sys

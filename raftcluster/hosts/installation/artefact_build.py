@@ -5,8 +5,6 @@ the versions that are installed here. Timestamps are fixed, so the same program,
 same hash.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

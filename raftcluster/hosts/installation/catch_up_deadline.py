@@ -1,7 +1,5 @@
 """A progress-based timeout for members to catch up, which can take hours with large tables or a slow link."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final

@@ -5,8 +5,6 @@ member's address is not one of its own, its node has no links, and the original 
 proves nothing, because members may reach each other through NAT or over another network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The rules for a host that has raftcluster already: whether it keeps that program, and what the operator is told."""
 
-from __future__ import annotations
-
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import Artefact
 from raftcluster.hosts.installation.paths import PACKAGE_COMMAND, UNIT, HostPaths

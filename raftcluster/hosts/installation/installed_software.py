@@ -3,8 +3,6 @@
 Only installations made by a push are removed. A Debian package is left to dpkg.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.hosts.remote.shell"]
 
 import os

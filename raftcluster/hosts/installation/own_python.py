@@ -9,8 +9,6 @@ The running Python is the one for which the wheels and the C extension were chos
 The same files always give the same bytes.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -8,8 +8,6 @@ original installation, which may have changed since. The engine is published onl
 that setuptools is about to reject.
 """
 
-from __future__ import annotations
-
 import base64
 import csv
 import hashlib

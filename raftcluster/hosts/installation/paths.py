@@ -14,8 +14,6 @@ A destroyed node requests removal by leaving a marker in its data directory. Roo
 marker but no other file owned by the node's user. That user can therefore request this removal and nothing else.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from typing import Final

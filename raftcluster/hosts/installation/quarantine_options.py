@@ -1,7 +1,5 @@
 """Quarantine options that a new voter inherits from the members. Without them, it would keep no copy of held mail."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final

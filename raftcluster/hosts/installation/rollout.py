@@ -11,8 +11,6 @@ release active. Once a host is ready to join, nothing is rolled back, because a 
 next push completes the join.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -8,8 +8,6 @@ their final names only when complete. Scripts that modify the host hold a lock, 
 may still be running.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.hosts.installation.paths import (

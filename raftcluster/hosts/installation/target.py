@@ -1,7 +1,5 @@
 """`TargetHost`, the interface to a host during installation. It works by running scripts on the host as root."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

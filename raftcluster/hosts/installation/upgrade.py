@@ -10,8 +10,6 @@ Stopped nodes go before all others, and together, because a stopped cluster has 
 are not rolled back, since their previous release may be unable to link with the nodes that did start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from threading import Event
 from typing import Any, Final

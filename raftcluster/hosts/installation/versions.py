@@ -1,7 +1,5 @@
 """The check that a push does not make nodes run side by side that cannot link with each other."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ cannot be performed is `UNKNOWN`, never `PASSED`. nft does not show iptables-leg
 them, but the port tests catch them.
 """
 
-from __future__ import annotations
-
 import platform
 import shlex
 import sys

@@ -9,8 +9,6 @@ on Red Hat. A listener exits when its standard input closes, so no listener is l
 preflight checks fails.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ always send `OPENER`, which all of them parse the same way, and send the command
 anything, so the command's output is enclosed in two markers.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass

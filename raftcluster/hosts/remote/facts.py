@@ -8,8 +8,6 @@ A host's trust realm is the Kerberos realm in which it is enrolled: the realm sh
 first keytab entry. A host that is not enrolled is `standalone`. The domain in a host name proves nothing.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@
 shown with its fingerprint, and pinned only after the operator accepts it.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

@@ -3,8 +3,6 @@
 The password goes through pipes, never through arguments, environment variables or files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

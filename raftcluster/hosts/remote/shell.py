@@ -1,7 +1,5 @@
 """The `Shell` interface for running commands on a host, and `LocalShell`, its implementation for this host."""
 
-from __future__ import annotations
-
 import os
 import selectors
 import subprocess

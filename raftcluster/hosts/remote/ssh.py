@@ -6,8 +6,6 @@ prompts to a program that declines them. Failures are classified by matching ssh
 OpenSSH 9).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

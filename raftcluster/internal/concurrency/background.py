@@ -1,7 +1,5 @@
 """The loop behind all background work: run a step, pause, and on an unexpected error raise an alarm and retry."""
 
-from __future__ import annotations
-
 import math
 import threading
 from abc import ABC, abstractmethod

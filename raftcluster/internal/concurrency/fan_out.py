@@ -4,8 +4,6 @@ Each query runs on its own thread, because name lookups and connection attempts 
 query keeps running, and its answer is dropped. A query that raises an error is logged and yields no answer.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait

@@ -8,8 +8,6 @@ therefore either retry on its own or have a *probe*: a trial run without a clien
 a failure.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ One thread per node, the *starter*, waits on behalf of all such work. It never r
 in the disk or in DNS delays no other. Nor does `wake` start a thread, because the tick thread calls it.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 

@@ -1,7 +1,5 @@
 """A cached value that is read from the node on demand and shared by all clients."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Several nodes can share a process, so each has its own `Supervision`. A part bel
 defects.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

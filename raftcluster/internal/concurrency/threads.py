@@ -7,8 +7,6 @@ on another thread and let the main thread return. After that, Python's pool acce
 An event loop's default executor is such a pool.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future

@@ -1,7 +1,5 @@
 """Lookups that report something as missing only after a quorum has confirmed that this node is not behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

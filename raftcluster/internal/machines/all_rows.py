@@ -1,7 +1,5 @@
 """The default `limit` of `ReadTables.scan`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 

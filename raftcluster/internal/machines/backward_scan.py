@@ -5,8 +5,6 @@ method. A node's tables provide `scan_back` as an extra. For other implementatio
 scan.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftcluster.internal import limits

@@ -9,8 +9,6 @@ has the same depth in both. The columns save every node the unpacking and checki
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import repeat
 from operator import itemgetter

@@ -11,8 +11,6 @@ The code can also ask `has_safe_defaults`, `has_consistent_results` and `has_str
 position in the log.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any, Final

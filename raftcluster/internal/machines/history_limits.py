@@ -6,8 +6,6 @@ longer than any fixed number of entries, so a history also keeps everything rece
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

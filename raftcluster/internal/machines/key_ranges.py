@@ -3,8 +3,6 @@
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Pure helpers shared by state machines: counters in the `state` table, field validation, and rejections."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from struct import Struct

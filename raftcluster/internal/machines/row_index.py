@@ -4,8 +4,6 @@ An index is not replicated, and a node may lose it at any time, so it may only a
 `scan_back`, `row_index` is an extra of a node's tables, because the released `ReadTables` cannot gain a method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ The storage layer does the metering, because only it sees the removed rows that 
 between nodes, so a command must never be metered.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 A later read would race with the tick thread's writes.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """PyInstaller hook: lists what a frozen application needs that import statements do not reveal."""
 
-from __future__ import annotations
-
 from PyInstaller.utils.hooks import collect_data_files, collect_submodules, copy_metadata
 
 _ONLY_IF_IMPORTED = ("raftcluster.__main__", "raftcluster.cli", "raftcluster.pytest_plugin", "raftcluster.testing")

@@ -1,7 +1,5 @@
 """Formats an exception from application code for the error that the caller receives."""
 
-from __future__ import annotations
-
 from typing import Final
 
 EXCEPTION_CHARACTERS: Final = 500

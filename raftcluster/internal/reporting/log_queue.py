@@ -6,8 +6,6 @@ only while records are waiting, because a worker's process may fork at any time.
 Adding a record takes no lock: signal handlers and destructors log too, and may interrupt a thread anywhere.
 """
 
-from __future__ import annotations
-
 import atexit
 import copy
 import logging

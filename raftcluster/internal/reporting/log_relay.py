@@ -1,7 +1,5 @@
 """Carries log records from a child process to the handlers of its parent, as if the parent had logged them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from contextlib import suppress

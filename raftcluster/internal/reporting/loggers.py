@@ -8,8 +8,6 @@ would not do for a library: `dictConfig` and `assertLogs` remove it, it needs `p
 handler that the application adds to one of these loggers.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Any

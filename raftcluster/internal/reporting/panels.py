@@ -1,7 +1,5 @@
 """Types for declaring Grafana dashboard panels, used by both the core and the mail features."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ loses. Each of these has a machine-readable code next to its human-readable text
 text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple

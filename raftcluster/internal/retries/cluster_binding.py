@@ -8,8 +8,6 @@ under that binding. They are never sent to a node of another cluster, and raise 
 A node in this process never changes its cluster, so its calls ignore bindings.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final

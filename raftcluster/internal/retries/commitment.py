@@ -1,7 +1,5 @@
 """Keeps the errors of a call with several steps truthful: none says "not applied" once a step has been."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -7,8 +7,6 @@ The first byte of a fingerprint is its *form*, which says how the call was descr
 comparable. They are stored, so a release that describes calls differently must use new forms.
 """
 
-from __future__ import annotations
-
 # It loads OpenSSL, which a command that only reads does not need. Nodes and workers import it elsewhere.
 __lazy_modules__ = ["hashlib"]
 

@@ -1,7 +1,5 @@
 """Deduplicates retries of worker calls that only change this node, and therefore have no result in the cluster."""
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from typing import Final

@@ -6,8 +6,6 @@ it applies the first attempt, so looking it up needs no quorum. The lookup propo
 its request id unused.
 """
 
-from __future__ import annotations
-
 from typing import Protocol, runtime_checkable
 
 from raftcluster.internal.host import Host

@@ -6,8 +6,6 @@ none, is decorated with `draws_one_id`. As a result, the later calls in a block 
 node or on a worker. The id carries the fingerprint of the call that drew it, as do the ids derived from it.
 """
 
-from __future__ import annotations
-
 # It loads OpenSSL, which a command that only reads does not need. Nodes and workers import it elsewhere.
 __lazy_modules__ = ["hashlib"]
 

@@ -11,8 +11,6 @@ The ids belong to the whole process. They therefore change only inside `command_
 process of its own. In an application, `as_owner` does nothing.
 """
 
-from __future__ import annotations
-
 # Only a command that takes another user's rights needs it. See `_libc`.
 __lazy_modules__ = ["ctypes"]
 

@@ -4,8 +4,6 @@ The `Path` methods of the same names return False on any error. A node would the
 key for missing when its disk fails, or when its user has no access to the folder.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -12,8 +12,6 @@ A server that forks in C, as uWSGI does, skips Python's fork hooks. Any code tha
 `notice` first.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Collection, Iterator

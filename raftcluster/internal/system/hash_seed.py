@@ -10,8 +10,6 @@ So only a process that the library starts can get the seed. For any other, no su
 This module imports little, because `serve` uses it before it starts over.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -4,8 +4,6 @@ They name the libraries, and never an extra of raftcluster: an installer might l
 where the name may belong to another project.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

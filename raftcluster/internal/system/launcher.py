@@ -1,7 +1,5 @@
 """Detects how this host runs its node, so that messages can give the right command to start, stop or restart it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

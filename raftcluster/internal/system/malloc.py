@@ -5,8 +5,6 @@ threads, so a node would keep growing for hours, until every arena had handled a
 glibc, `trim` and `lean` do nothing.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 from collections.abc import Iterator

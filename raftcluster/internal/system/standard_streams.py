@@ -1,7 +1,5 @@
 """Keeps a node's files off the descriptors of the standard streams."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Final

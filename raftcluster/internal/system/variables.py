@@ -4,8 +4,6 @@ A shell drops the comment in a line such as `RAFTCLUSTER_WEB=127.0.0.1:9778  # s
 EnvironmentFile and Docker's --env-file pass it on as part of the value. Docker also keeps quotes and spaces.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

@@ -3,8 +3,6 @@
 A data directory may be the root of a volume, in which case the file system's own entries are left alone.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection

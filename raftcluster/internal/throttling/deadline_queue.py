@@ -7,8 +7,6 @@
 4. The limit follows the amount of work that finishes in time, by Little's law. It falls only while work is waiting.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from operator import attrgetter
 from typing import Final

@@ -4,8 +4,6 @@ The work runs in steps, with a pause after each in proportion to its cost: with 
 by a 30 ms pause. It therefore backs off automatically on a slow or busy host.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """Throttles progress messages, so that long-running work can report often while the user only sees a few lines."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator

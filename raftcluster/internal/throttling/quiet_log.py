@@ -1,7 +1,5 @@
 """Rate-limited logging for problems that may recur with every request or attempt, such as a full disk."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -6,8 +6,6 @@ network latency and disks. Any additional time that a step takes is time during 
 path.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

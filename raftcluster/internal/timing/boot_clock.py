@@ -1,7 +1,5 @@
 """The clock by which a host measures how long its lease or claim is valid."""
 
-from __future__ import annotations
-
 import time
 
 

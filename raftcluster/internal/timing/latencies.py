@@ -1,7 +1,5 @@
 """A histogram of durations, cheap enough for the paths of checks and commands if it is updated once per batch."""
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ The multipliers come from TCP. A lost packet blocks everything behind it until i
 two round trips, or about four if the retransmission is lost too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ operator can tell. A single clock is therefore trusted only up to a limit, unles
 irreplaceable data to lose.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable

@@ -9,8 +9,6 @@ An iterator reads from a *cursor*, which holds a position rather than a queue, s
 `signal` wakes a waiting iterator, and `close` ends it. Both return immediately and may be called from any thread.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

@@ -1,7 +1,5 @@
 """Reports the progress of a long call, so that whoever waits for it can tell it from a hung one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar

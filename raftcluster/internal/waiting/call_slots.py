@@ -4,8 +4,6 @@ Time spent waiting for a slot counts against a call's deadline, except while ear
 number of calls therefore get through a healthy cluster, and each fails by its deadline on an unhealthy one.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

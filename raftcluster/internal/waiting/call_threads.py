@@ -5,8 +5,6 @@ use `internal.concurrency.threads`: these calls belong to the application, so th
 variables, and the process waits for them at exit.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

@@ -1,7 +1,5 @@
 """Awaits a command that must not be abandoned, because it acquires or releases something such as a lease."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

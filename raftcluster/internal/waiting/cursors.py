@@ -8,8 +8,6 @@ Each step is written once, as a coroutine. An asyncio task awaits the coroutine.
 blocking functions, so that it never suspends.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final, Protocol

@@ -1,7 +1,5 @@
 """Thread signaling primitives that stay consistent if a signal handler raises partway through, as Ctrl-C does."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

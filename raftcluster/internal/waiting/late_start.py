@@ -3,8 +3,6 @@
 This suits only a stream whose starting position does not depend on the moment. One that begins "now" would miss items.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

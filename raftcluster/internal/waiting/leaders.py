@@ -1,7 +1,5 @@
 """A node's stream of leader changes, and the thread that passes them to a callback in a node or a worker."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

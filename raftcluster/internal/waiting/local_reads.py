@@ -3,8 +3,6 @@
 Some reads answer from this node's tables if they can, and ask the cluster only otherwise, as for an unknown id.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

@@ -8,8 +8,6 @@ The steps await nothing but the functions of this module, and must not block oth
 calls `need_thread` first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from contextvars import ContextVar, copy_context
 from functools import partial, wraps

@@ -8,8 +8,6 @@ nothing. If changes are not being signaled, as can happen in a worker, the head 
 Each event loop has its own queues, and all threads share another set, so a blocked loop holds up no one else.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

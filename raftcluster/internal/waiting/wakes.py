@@ -5,8 +5,6 @@ check. `ThreadWake` and `TaskWake` have the same methods, so that one coroutine 
 `run_blocking`. Inside a command or read, every wait raises `Rejected`.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

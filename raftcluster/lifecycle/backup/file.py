@@ -14,8 +14,6 @@ The sums form a chain, which reveals changed, missing, repeated and displaced bl
 The sums detect damage, but do not prove who wrote the file. So keep backups where no other user can write.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

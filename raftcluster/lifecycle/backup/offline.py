@@ -6,8 +6,6 @@ and refilled by the new cluster's genesis. All of this is written to the tables 
 index and in a new term, with this node as the only voter. The log is then reset to continue from there.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.objects.queue"]
 
 import time

@@ -5,8 +5,6 @@ without blocking the tick thread. If the disk is too full for a checkpoint, the 
 read from memory instead.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

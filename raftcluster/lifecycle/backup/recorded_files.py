@@ -5,8 +5,6 @@ written. That way memory use does not grow with the number of files, and the tab
 files are read.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import tempfile

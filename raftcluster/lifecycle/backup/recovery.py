@@ -20,8 +20,6 @@ no member, because its cluster does not replace the former one. Such a node may 
 Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """The schedule of backups in another process. No worker may make these calls."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, ClassVar, Final
 

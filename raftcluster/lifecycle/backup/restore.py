@@ -9,8 +9,6 @@ left behind. node.json is written once the tables, the log and the certificates 
 Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

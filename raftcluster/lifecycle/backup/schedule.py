@@ -6,8 +6,6 @@ and only if this node wrote the old backup in this cluster. A file's suffix show
 some mail is missing.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.config.local_keys",
     "raftcluster.config.rules",

@@ -1,7 +1,5 @@
 """The empty host's side of forming: it polls and answers the listed hosts until it can found or join the cluster."""
 
-from __future__ import annotations
-
 import math
 import os
 import random

@@ -4,8 +4,6 @@ An empty directory alone does not show whether its host is new, was wiped, or st
 also writes a mark when it hears from an observer that has the cluster's data, since that observer may stop.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -12,8 +12,6 @@ replayed on another connection, and the certificate needs no other verification.
 token's secret is ever sent.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 from collections.abc import Callable

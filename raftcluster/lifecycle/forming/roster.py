@@ -1,7 +1,5 @@
 """`Roster`: the cluster's name, its hosts and their shared secret, parsed leniently from user input."""
 
-from __future__ import annotations
-
 import codecs
 import grp
 import hmac

@@ -1,7 +1,5 @@
 """Matching of search words against the sender and the recipient of greylisted mail."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

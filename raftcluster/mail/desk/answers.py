@@ -1,7 +1,5 @@
 """Definitions shared by the help desk's handlers for waiting mail and for held mail."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.codec import Value

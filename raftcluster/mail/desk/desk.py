@@ -6,8 +6,6 @@ the node searches its own tables for the mail of all hosts. What happened to def
 never to an address, so the desk can act only on mail that has arrived, and allow only the senders of such mail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -1,7 +1,5 @@
 """What a search for deferred mail finds: attempts in the mail logs, and greylist records. This module is pure."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The help desk as an extension of the node: adds its view and its routes to the web server."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.desk.desk", "raftcluster.mail.page_parts"]
 
 from collections.abc import Mapping

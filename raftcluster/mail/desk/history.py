@@ -4,8 +4,6 @@ The grouping is that of the report (`maillog.waits`). Greylist records add only 
 mail is waiting, or that it has passed.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The key comes back from the browser, so it proves nothing. The node that gets th
 again, and acts only on what it finds there. That needs no state, and so works behind a load balancer.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Formats a deferred mail as a row of the help desk's page. This module is pure."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from raftcluster.mail.desk.answers import Row

@@ -1,7 +1,5 @@
 """The help desk's access to the greylist: looks up the state of deferred mail, and lets such mail through."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import batched

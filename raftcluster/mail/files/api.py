@@ -3,8 +3,6 @@
 In `node.config` a file is the key `files/NAME`, and one host's version is an override of that key.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.config.api",
     "raftcluster.internal.retries.repetitions",

@@ -1,7 +1,5 @@
 """Rules for the names and the text of shared files, and their encoding as configuration keys and values."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.internal.text_files"]
 
 import re

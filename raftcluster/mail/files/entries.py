@@ -3,8 +3,6 @@
 `postmap` accepts all of these lines without a warning, except for duplicates.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The shared files as an extension of the node. They are keys of the configuration, so they need no state machine."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.files.writer"]
 
 import os

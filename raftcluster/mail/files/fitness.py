@@ -4,8 +4,6 @@
 reaches the line.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

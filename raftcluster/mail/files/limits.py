@@ -1,7 +1,5 @@
 """The limits of shared files that several modules use. Times are in seconds and sizes in bytes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.limits import MIB

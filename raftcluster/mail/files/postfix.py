@@ -1,7 +1,5 @@
 """Indexes and checks a shared file with this host's `postmap`, which the node runs as its own user."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

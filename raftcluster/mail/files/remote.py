@@ -1,7 +1,5 @@
 """`Node.files` in another process. Files are sent compressed, since their text may be larger than a frame."""
 
-from __future__ import annotations
-
 import zlib
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol

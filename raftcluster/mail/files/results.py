@@ -1,7 +1,5 @@
 """The records that the calls of `node.files` return."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 Outcome = Literal["written", "left over", "absent", "failed", "late", "down", "own version", "no folder"]

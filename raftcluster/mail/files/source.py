@@ -1,7 +1,5 @@
 """Converts a file supplied by an administrator into the text that is stored."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds where this host's Postfix uses the shared files, and which settings defeat them. Start with `check_tables`."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

@@ -13,8 +13,6 @@ If a step fails, the previous file stays, the other files are still written, and
 that was edited by hand is overwritten. No file is ever deleted.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -4,8 +4,6 @@ The counters feed the metrics, and the status page shows the rates and the waiti
 instead of timestamps, so that their wall clocks need not agree.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """Audit trails and events for the changes that operators and applications make to the greylist."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

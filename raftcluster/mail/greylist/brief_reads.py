@@ -4,8 +4,6 @@ Other checks queue behind such a read on the policy server's thread. The read th
 tick thread hangs, only the first read waits for it. Checks then continue with the previously read values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

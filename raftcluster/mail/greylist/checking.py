@@ -5,8 +5,6 @@ differ in how they wait for its answers. On a node, a single check is a list of 
 own, which is cheaper, and makes blocking calls on the caller's thread.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

@@ -1,7 +1,5 @@
 """What a node adds to a mail's envelope when it packs a check."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

@@ -5,8 +5,6 @@ A check accepts some values that cannot be hashed: a bytearray as an address, an
 together converts them instead, so that one such mail cannot fail the others.
 """
 
-from __future__ import annotations
-
 from raftcluster.mail.greylist.machine.check import Mail
 
 

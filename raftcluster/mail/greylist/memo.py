@@ -1,7 +1,5 @@
 """A bounded cache for what the inner loops over mails derive from a name or an address."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sized
 from typing import Final
 

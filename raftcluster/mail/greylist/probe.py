@@ -5,8 +5,6 @@ checks, so no new outcomes arrive. After a check fails, the node therefore sends
 alarms count probes like checks. The alarm then lasts as long as the fault, and clears when the fault is gone.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 A verdict that nobody could decide has the code of an error instead of one of these reasons.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple, NewType
 
 Reason = NewType("Reason", str)

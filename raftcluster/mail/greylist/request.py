@@ -1,7 +1,5 @@
 """A single check with all its parts, for the code that reads its records itself, such as `explain`."""
 
-from __future__ import annotations
-
 from raftcluster.mail.greylist.envelope.client_names import pool_of
 from raftcluster.mail.greylist.findings import NO_FINDINGS, Findings
 from raftcluster.mail.greylist.machine.check import ACCESS_LINE, FLAGS_AT, KEY_AT, Mail, aliases_in

@@ -1,7 +1,5 @@
 """The answer to a check."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from functools import lru_cache

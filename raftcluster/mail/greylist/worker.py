@@ -10,8 +10,6 @@ from the node's own table is a decision, and stands: otherwise one of two hosts 
 other one is down.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ only in this node's files, not in the Raft log, snapshots or backups. `read` ret
 `Node.logs` those of all nodes.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.config.local_keys",
     "raftcluster.mail.greylist.machine.check",

@@ -5,8 +5,6 @@ its own log entry, but this walk over the MX hosts is one attempt. A walk ends w
 returns to a host that it has already tried over the same IP version. This module is pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import starmap

@@ -1,7 +1,5 @@
 """Reads a node's mail log from its newest entry to its oldest, in blocks that can be searched without parsing them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Merged read access to the mail logs of all members."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.maillog.merge"]
 
 import os

@@ -1,7 +1,5 @@
 """Reads a value from disk with a timeout, so that a hung disk does not block the caller."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

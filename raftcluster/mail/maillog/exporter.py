@@ -16,8 +16,6 @@ Only durable entries are sent. During a backlog, the thread pauses after each gr
 group took, so that the export does not slow down the node.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """The mail log as an extension of the node."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack

@@ -8,8 +8,6 @@ Readers skip a last line without a newline, which is either still being written 
 truncated before anything is appended. Files are never renamed. Old ones are deleted, even while they are being read.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

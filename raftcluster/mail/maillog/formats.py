@@ -15,8 +15,6 @@ built once and cached.
 `./run docs` generates `docs/reference/mail-log.md` from the tables. All functions are pure.
 """
 
-from __future__ import annotations
-
 from _socket import AF_INET, AF_INET6, inet_ntop, inet_pton  # Importing pysyncobj breaks socket.inet_ntop.
 from functools import lru_cache
 from ipaddress import IPv6Address

@@ -1,7 +1,5 @@
 """Mail log limits shared by several modules. Times are in seconds and sizes in bytes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.limits import KIB

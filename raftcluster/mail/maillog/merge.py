@@ -11,8 +11,6 @@ Wire protocol, on a connection of kind `logs`: the request {"after", "since", "w
 last entry that was read, so nothing is lost or repeated when a connection breaks or a node restarts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import threading

@@ -7,8 +7,6 @@ These formats have no escaping. Spaces, angle brackets and unprintable character
 a new field or line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final

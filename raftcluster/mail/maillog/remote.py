@@ -1,7 +1,5 @@
 """Access to the mail log from another process."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.calls.remote_stream", "raftcluster.mail.maillog.remote_reading"]
 
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Filtering of mail log entries by client, sender and recipient."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Targets of the export: a syslog receiver over UDP, TCP or TLS, or the operating system's log."""
 
-from __future__ import annotations
-
 import os
 import time
 from abc import ABC, abstractmethod

@@ -14,8 +14,6 @@ not recognize. An attempt therefore continues a wait with the same sender and re
 Several log entries can be one attempt: see `attempts.py`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

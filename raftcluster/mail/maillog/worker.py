@@ -4,8 +4,6 @@ An entry that cannot be delivered to the node goes into the `WorkerBacklog`, as 
 again. Entries that do not fit in the backlog are counted, and the node logs their number as `Dropped`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -7,8 +7,6 @@ their numbers are skipped. The files are synced every second. Only entries up to
 the numbers of later ones are reused after a power failure.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -5,8 +5,6 @@ still be working through them after the overload. Checks therefore wait here, wh
 overdue. The queue is LIFO, because the newest check has the most time left.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -4,8 +4,6 @@ The calls go to the C library directly, because the methods of `socket` release 
 thread that waits for the GIL would then take it after each request and each answer, at two context switches a time.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL, socket

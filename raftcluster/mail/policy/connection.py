@@ -5,8 +5,6 @@ deadline counts. Reading pauses after `POLICY_WAITING_READS` such reads, and whi
 answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from select import EPOLLIN, EPOLLOUT
 from typing import Final

@@ -1,7 +1,5 @@
 """The policy server as an extension of the node. It listens only in a `Service`."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.policy", "raftcluster.mail.policy.server"]
 
 import resource

@@ -1,7 +1,5 @@
 """The limits of the policy server that several modules use. Times are in seconds and sizes in bytes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 POLICY_CONNECTIONS: Final = 1_000

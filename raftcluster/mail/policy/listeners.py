@@ -1,7 +1,5 @@
 """The listening TCP sockets of the policy server."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """The restriction for Postfix's main.cf that queries the policy server."""
 
-from __future__ import annotations
-
 from math import ceil
 from pathlib import Path
 from typing import Final

@@ -12,8 +12,6 @@ to each is an `action=...` line and an empty line. Lines of a request may end in
    the connection without an answer, because the protocol has no error responses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

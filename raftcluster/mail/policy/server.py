@@ -27,8 +27,6 @@ repeated request gets the same verdict and counts once.
    attempts, and waits for its whole timeout in each.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """The functions behind `raftcluster postfix lines` and `raftcluster postfix check`."""
 
-from __future__ import annotations
-
 import os
 from typing import Literal
 

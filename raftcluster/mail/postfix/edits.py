@@ -1,7 +1,5 @@
 """Turns the settings that a site should have into shell commands."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 It also reports what it observed, and what it could not assess. Start with `examine`.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 A check that cannot run raises the alarm `postfix-unchecked`.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.postconf", "raftcluster.mail.postfix.use"]
 
 import os

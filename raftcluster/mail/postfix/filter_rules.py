@@ -6,8 +6,6 @@ filter adds. The rule must therefore apply after the mark is added. Otherwise, i
 mark when it arrived.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple

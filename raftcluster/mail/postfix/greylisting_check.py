@@ -1,7 +1,5 @@
 """Finds the settings that let incoming mail bypass the greylist, or that subject other mail to it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService

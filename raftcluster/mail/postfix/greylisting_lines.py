@@ -15,8 +15,6 @@ A site without such a position is declined: it gets no commands, but advice on w
 `check_policy_service` restriction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple

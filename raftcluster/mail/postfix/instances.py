@@ -1,7 +1,5 @@
 """Finds the other instances of Postfix on this host, as postmulti(1) registers them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

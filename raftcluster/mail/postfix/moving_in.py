@@ -1,7 +1,5 @@
 """Computes the changes that make Postfix query the node instead of another greylister."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ user's address to themselves. To prevent this, a barrier (see `relaying`) must c
 earlier one. A barrier does not stop incoming mail, so a permit for incoming mail must also precede the check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

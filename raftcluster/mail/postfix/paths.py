@@ -1,7 +1,5 @@
 """Finds the services in master.cf through which mail enters a site, comes back from a filter, and is released."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -5,8 +5,6 @@ address or an address with attributes: `{ ADDRESS, NAME=VALUE, ... }`. Throughou
 in Postfix, and `policy` is the address on which the node listens.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path

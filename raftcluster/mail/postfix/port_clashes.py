@@ -1,7 +1,5 @@
 """Finds the settings that expect another program, such as amavis, at the port of the policy server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

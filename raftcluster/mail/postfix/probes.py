@@ -1,7 +1,5 @@
 """Probes the SMTP ports and policy services of this host. No mail is sent, and no policy service gets a request."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing, suppress
 from pathlib import Path

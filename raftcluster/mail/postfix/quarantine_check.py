@@ -1,7 +1,5 @@
 """Finds the settings that keep marked mail from reaching the node, or released mail from reaching its recipient."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -7,8 +7,6 @@ The rule is added to the last service that accepts incoming mail, so that held m
 If a site's own rule applies before its content filter, released mail passes that filter instead.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

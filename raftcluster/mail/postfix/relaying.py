@@ -8,8 +8,6 @@ that rejects all outgoing mail, such as `reject_unauth_destination`. A client ca
 that has a barrier, an earlier restriction permits the client.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

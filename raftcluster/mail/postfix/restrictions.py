@@ -1,7 +1,5 @@
 """Parses the restriction lists of a Postfix SMTP server, and records where each restriction is written."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ when one of its indexed tables has changed. Each list with an unindexed shared f
 table `CHANGED`, which the node rewrites after a change.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

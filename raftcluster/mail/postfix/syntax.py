@@ -1,7 +1,5 @@
 """Finds typos that keep a Postfix SMTP server from starting, or make it defer mail."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Reads the entries of Postfix's lookup tables, as far as that is possible without querying a database server."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

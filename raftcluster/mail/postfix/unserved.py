@@ -3,8 +3,6 @@
 That happens when a node is started without its previous options, or with different addresses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

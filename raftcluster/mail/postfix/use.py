@@ -1,7 +1,5 @@
 """Describes what a node offers to Postfix, and at which addresses."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 They are used to verify a record's seal, and to read a message and check it against its digest.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import BinaryIO

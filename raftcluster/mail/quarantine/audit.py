@@ -1,7 +1,5 @@
 """Audit trail entries and events for actions on held messages, such as releases and discards."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The working objects of a node's quarantine."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.mail.quarantine.release",
     "raftcluster.mail.quarantine.search.matching",

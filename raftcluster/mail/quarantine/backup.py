@@ -1,7 +1,5 @@
 """Backup support for held messages: which ones to include, where to find their copies, and how to restore them."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.mail.quarantine.copies.census",
     "raftcluster.mail.quarantine.copies.copies",

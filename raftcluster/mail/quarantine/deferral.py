@@ -1,7 +1,5 @@
 """The error for a temporary release failure. Unlike `delivery`, this module does not load `smtplib`."""
 
-from __future__ import annotations
-
 from raftcluster.mail.quarantine.rules import DeliveryFailed
 
 

@@ -12,8 +12,6 @@ that line, the delivery waits ten minutes for the answer, regardless of the conn
 answer is `OutcomeUnknown`.
 """
 
-from __future__ import annotations
-
 import re
 import smtplib
 from collections.abc import Callable, Iterator

@@ -12,8 +12,6 @@ A host drops a message only if its own log proves that another host has it, or i
 that was down keeps all that it has.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.held_mail"]
 
 import hashlib

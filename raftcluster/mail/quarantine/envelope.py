@@ -9,8 +9,6 @@ UTF-8).
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple, Self
 

@@ -1,7 +1,5 @@
 """Feature flags for the replicated commands and rules that the quarantine has gained since the first release."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS, FeatureTable

@@ -1,7 +1,5 @@
 """In-memory index of the names and sizes of a store's files, using 24 bytes per file."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator
 from struct import Struct

@@ -1,7 +1,5 @@
 """The quarantine's folders in the data directory. Every node must know them, also one that holds no mail."""
 
-from __future__ import annotations
-
 from typing import Final
 
 FOLDER: Final = "quarantine"

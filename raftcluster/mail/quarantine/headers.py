@@ -4,8 +4,6 @@ The standard library's `email` module trusts charset labels, and therefore garbl
 correctly. It also fails to decode a character that is split across two encoded words.
 """
 
-from __future__ import annotations
-
 import binascii
 import codecs
 import re

@@ -5,8 +5,6 @@ is lost, Postfix sends the same bytes again, perhaps days later. Their fingerpri
 id, which makes the repeated capture a no-op.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import re

@@ -1,7 +1,5 @@
 """A compact sorted set of message ids: 16 bytes per id, where a `set` of strings would need 120."""
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator

@@ -3,8 +3,6 @@
 With `serve --quarantine`, `held_mail` replaces the random bytes with a fingerprint of the message.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

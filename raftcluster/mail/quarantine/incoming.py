@@ -6,8 +6,6 @@ stored.
 The sender controls the number of lines, so nothing here allocates an object per line, as `split` and `re.sub` would.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator

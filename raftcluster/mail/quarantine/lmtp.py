@@ -8,8 +8,6 @@ because aiosmtpd would keep an object per line.
 The server announces PIPELINING because LMTP requires that extension, and amavis insists on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

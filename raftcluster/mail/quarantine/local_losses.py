@@ -1,7 +1,5 @@
 """Describes the held mail that is deleted along with a data directory, from its files alone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftcluster.internal.system.directory_owner import as_reader

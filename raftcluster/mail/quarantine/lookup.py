@@ -1,7 +1,5 @@
 """Reads of one held message. An application deletes its copy after `UnknownMessage`, so that error must be certain."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftcluster.internal.host import Consistency, Host

@@ -47,8 +47,6 @@ message its new expiry, oldest first.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Sequence
 from struct import Struct

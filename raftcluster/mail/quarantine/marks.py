@@ -10,8 +10,6 @@ that lists a name n times covers the last n fields of that name in the header (R
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from typing import Final

@@ -9,8 +9,6 @@ cluster has made it, because the joining host may have discarded its copy as a d
 knows which messages the cluster has deleted. For the discards that release 2.0 has made, there is only the audit trail.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Iterator, Sequence

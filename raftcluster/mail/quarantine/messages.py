@@ -1,7 +1,5 @@
 """Checks and prepares a message that a program passes to `Quarantine.hold`. This module is pure."""
 
-from __future__ import annotations
-
 # Only `to_stored` uses it, which runs in the node.
 __lazy_modules__ = ["raftcluster.mail.quarantine.verdict"]
 

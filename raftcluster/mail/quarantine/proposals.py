@@ -1,7 +1,5 @@
 """Helpers for proposing commands to the quarantine's state machine, and for truncating their text fields."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftcluster.codec import Value

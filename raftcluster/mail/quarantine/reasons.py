@@ -4,8 +4,6 @@ For a message that the nodes store, it is the subject, so that hosts without a c
 that was passed to `Quarantine.hold` precedes the subject there, because the format of a record has no other place.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.utf8 import truncate

@@ -4,8 +4,6 @@ The server runs on its own thread, and uses a thread pool to store the messages.
 server keeps its connections, and passes their messages to the next node (see `transport.handover`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import threading

@@ -1,7 +1,5 @@
 """Access to the quarantine from another process: the calls for workers and administrators."""
 
-from __future__ import annotations
-
 # Only the node uses `matching`, and only clients use the others.
 __lazy_modules__ = [
     "raftcluster.calls.preparation",

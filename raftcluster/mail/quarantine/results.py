@@ -1,7 +1,5 @@
 """The records that the calls of `node.quarantine` return."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ store is, so at the store's limit the host chooses the messages to evict. Evicti
 hosts, so a host evicts nothing while it knows that another host has a higher limit.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.quarantine.store"]
 
 import threading

@@ -1,7 +1,5 @@
 """The quarantine's errors, and the checks that its clients share with the node. This module is pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The client's side of `quarantine.hold`, which sends a large message ahead in parts. See `uploads` for the node's."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

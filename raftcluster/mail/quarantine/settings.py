@@ -5,8 +5,6 @@ The row "settings" of the table `state` contains those that were set explicitly.
 This module is pure: it uses no clock and does no input or output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, Literal, NamedTuple
 

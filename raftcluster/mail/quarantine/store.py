@@ -1,7 +1,5 @@
 """The held messages on this host's disk: one file each, named by the message's id."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Builds the results of `Quarantine.list` and `Quarantine.show` from the cluster's records."""
 
-from __future__ import annotations
-
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import HeldMessage, Release
 from raftcluster.mail.quarantine.reasons import shown_reason

@@ -9,8 +9,6 @@ time matches. The marks have their own folder, so that restoring a saved copy of
 marks.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Sequence

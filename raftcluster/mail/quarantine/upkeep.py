@@ -4,8 +4,6 @@ This code runs in the client, so that it can ask the user for confirmation betwe
 the release that the node runs.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Sequence

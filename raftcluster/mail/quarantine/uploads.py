@@ -3,8 +3,6 @@
 An upload does not survive a restart of the node. Its worker then sends the message again.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ counts, regardless of its position, and a field that says "clean" never override
 only make their own mail look worse.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

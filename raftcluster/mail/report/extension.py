@@ -1,7 +1,5 @@
 """The node extension that adds the mail report to the status page."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.internal.concurrency.reading",
     "raftcluster.mail.page_parts",

@@ -4,8 +4,6 @@ The unit is a mail to one recipient, not an attempt. A mail is attributed to the
 wherever its last attempt arrives. The log is therefore read from some time before the period to some time after it.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import math

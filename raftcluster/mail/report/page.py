@@ -4,8 +4,6 @@ It is built as an element tree, whose serializer escapes all text and attributes
 value. All styles are scoped to the class `greylist-report`, and there are no ids, so another page can embed it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -5,8 +5,6 @@ according to postgrey's database. That database records no passes while postgrey
 filters out the mail that has passed.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

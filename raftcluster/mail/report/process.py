@@ -5,8 +5,6 @@ mail checks. The node therefore only forwards the log pages that the child reque
 exits when the node's end of the pipes is closed.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The report as sentences and tables, shared by the terminal and HTML output."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

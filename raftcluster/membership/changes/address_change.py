@@ -7,8 +7,6 @@ new address on its behalf.
 node.json has `"announce": true` until the cluster has recorded the address from its `"advertise"` field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial

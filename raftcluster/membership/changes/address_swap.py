@@ -9,8 +9,6 @@ Existing links and the firewall rules, which go by host, are not affected by the
 interrupted, the members' own announcements complete it (see `address_change`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count

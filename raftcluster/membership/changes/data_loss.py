@@ -11,8 +11,6 @@ Only members that respond are checked, so a dead one can always be given up. `ch
 a refusal, which the `force` option overrides.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence

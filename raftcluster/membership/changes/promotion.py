@@ -15,8 +15,6 @@ names a member that has no vote, no other learner is promoted. If that member is
 learner is waiting, a certificate renewal removes the unreachable learner from the chain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 

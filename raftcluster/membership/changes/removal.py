@@ -30,8 +30,6 @@ A node that removes itself starts that generation first. If it is removed too ea
 has no link to the leader, it reports the removal as still in progress (`is_relied_on`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal

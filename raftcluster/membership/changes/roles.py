@@ -21,8 +21,6 @@ certificate, and then sends a request for a new spare key. One that was away fet
 readmission, which needs no further generation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Final

@@ -6,8 +6,6 @@ requests a certificate. So if one of them is down, a `rotate` first starts a gen
 are those of 2.0, so this needs no feature.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 

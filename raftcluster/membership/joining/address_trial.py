@@ -13,8 +13,6 @@ the cluster's only member, it is replaced by the address that the joiner reached
 because other members may depend on it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext

@@ -9,8 +9,6 @@ The proofs are verified here, because `apply` does no cryptography. A command fr
 host, which receives its `Bundle` as soon as a generation has a certificate for it.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.membership.joining",
     "raftcluster.membership.joining.absent_members",

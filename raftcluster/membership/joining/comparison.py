@@ -11,8 +11,6 @@
 Only digests travel, and only from the host, so a token reveals nothing that its holder cannot guess.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from itertools import batched

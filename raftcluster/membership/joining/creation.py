@@ -1,7 +1,5 @@
 """Creation of a cluster with one node: its data directory, its first certificates, and its first command."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Mapping

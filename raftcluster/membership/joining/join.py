@@ -21,8 +21,6 @@ The files contain nothing secret. A bundle proves that its chain is consistent, 
 `import_bundle` relies on the operator to bring an authentic bundle.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

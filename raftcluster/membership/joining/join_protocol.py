@@ -17,8 +17,6 @@ are public and need no proof. A proof signs both nonces, the certificate that th
 request, so it cannot be replayed on another connection or for another key.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.membership.trust"]
 
 import dataclasses

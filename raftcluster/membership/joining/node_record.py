@@ -1,7 +1,5 @@
 """The fields of node.json that every member has, regardless of how it became a member."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType

@@ -10,8 +10,6 @@ root reports the removal. Second, the newest manifest does not name the node as 
 that its removal has started.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.membership.joining.join_protocol", "raftcluster.membership.trust"]
 
 import secrets

@@ -1,7 +1,5 @@
 """The fingerprints that the operator compares after a join by files, which has no token to identify the cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftcluster.codec import Value

@@ -1,7 +1,5 @@
 """Input and output types of `decisions`: a node's local state, and the actions that its reconciler performs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ It runs on its own thread, which is woken by a timer and by every entry that cha
 may block on the disk, on the child process that mints certificates, or on a commit.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.membership.trust"]
 
 import json

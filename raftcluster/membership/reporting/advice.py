@@ -14,8 +14,6 @@ If two versions of the data exist, only the operator can choose between them. Th
 each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum

@@ -1,7 +1,5 @@
 """Exposes changes to members and certificates to the audit log and as events. `state.audit_trail` stores them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftcluster.events.audit import PAGE_CHANGES, Audited, AuditTrail, TrailStep, author_fields, missed

@@ -4,8 +4,6 @@ The caller persists the last state. That way, changes made while the node was do
 recorded twice if the tables are slightly older after a crash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Self

@@ -7,8 +7,6 @@ If no member answers, the record stands, with a warning. An application that joi
 before the other members do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import wait
 from contextlib import closing

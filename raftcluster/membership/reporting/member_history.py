@@ -4,8 +4,6 @@ A command that is run again uses them to recognize its own earlier work. The wor
 and never changes, so it is safe to parse. All functions expect the entries in newest-first order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Operator advice for a stopped node, based on the members recorded in its data directory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any, NamedTuple, Protocol

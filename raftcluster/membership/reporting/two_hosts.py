@@ -1,7 +1,5 @@
 """The note on the limits of a cluster with two voters. `setup` and `status` show it, and a forming host logs it."""
 
-from __future__ import annotations
-
 
 def two_hosts_note(*, has_mail: bool) -> str:
     """Return a note on what the remaining host can and cannot do if the other one fails."""

@@ -10,8 +10,6 @@ wrapped in this way and leave no entry.
     audit    number (8 bytes, big-endian) -> `MembershipChange`; `history_limits` says which are kept
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -22,8 +22,6 @@ is absent, and no caller waits for them. Their gates remain, because a stored lo
     facts    "features" -> {node id: [names]}    "enabled" -> [names], both sorted
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -21,8 +21,6 @@ A generation passes through phases. All of its state is in the tables, so any le
 8. A generation never waits for observers. They get their certificates through standing requests (see `changes.roles`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

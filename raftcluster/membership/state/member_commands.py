@@ -1,7 +1,5 @@
 """Replicated commands for tokens and individual members, and no-op commands that mark a position in the log."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

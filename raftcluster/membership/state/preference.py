@@ -1,7 +1,5 @@
 """Stores which members the operator prefers as the leader. `raftcluster.consensus.placement` acts on it."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftcluster.codec import Value, pack, unpack

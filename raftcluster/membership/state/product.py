@@ -14,8 +14,6 @@ A cluster that was created without a product adopts that of the first applicatio
     facts    "former-product" -> the former name, while it is valid
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Final

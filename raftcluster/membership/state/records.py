@@ -1,7 +1,5 @@
 """Row types of the `cluster` state machine. Rows are replicated, so they contain no private keys or token secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, Final, Literal, Self

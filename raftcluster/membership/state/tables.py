@@ -4,8 +4,6 @@
 point-in-time copy of the tables, on which code outside `apply` bases its decisions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field

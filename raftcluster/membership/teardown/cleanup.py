@@ -19,8 +19,6 @@ checks what it still has to do.
 A node that keeps its data writes a `LeaveMarker` in step 2, and `lifecycle.leaving` replaces steps 4 and 5.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -15,8 +15,6 @@ Before it records, each node claims its share of the data that only one host may
 long as the data demands, so the node repeats `dismantle` as a sign of life, and the timeouts count from the last one.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

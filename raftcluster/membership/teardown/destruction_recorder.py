@@ -1,7 +1,5 @@
 """Records on one node that its cluster has been destroyed: steps 1 and 2 of the teardown described in `cleanup`."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.membership.trust.manifest_chain"]
 
 from collections.abc import Callable, Collection, Sequence

@@ -5,8 +5,6 @@ held messages. Their owner implements `Divisible` on its `RecordedFiles`, and re
 The items of the application's queues all stay with one member, so that they keep their order.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path

@@ -14,8 +14,6 @@ which is normally outside the data directory:
 The first two files are durable before anything is removed. `storage.directory.archive` returns the archive's location.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.membership.trust", "raftcluster.membership.trust.manifest_chain"]
 
 import re

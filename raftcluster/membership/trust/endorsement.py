@@ -4,8 +4,6 @@ These functions run on the reconciler's thread. They raise `Rejected` with the c
 inconsistent, which no leader of this version can cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -27,8 +27,6 @@ fingerprint of a key with which a member may link. A `txid` is a label that the 
 becomes part of its manifest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -12,8 +12,6 @@ Each file is replaced atomically and durably, and a generation's files are writt
 be rolled back after a crash.
 """
 
-from __future__ import annotations
-
 import json
 import mmap
 import re

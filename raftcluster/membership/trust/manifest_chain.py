@@ -8,8 +8,6 @@ Errors are `Rejected` with a stable code:
     chain-forked      two different links have the same number; the message names the nodes that endorsed both
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 

@@ -11,8 +11,6 @@ A link without a root is an *amendment*: the same generation with different vote
 has grown could no longer replace its roots once its original members were gone. `manifest_chain` verifies a chain.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -22,8 +22,6 @@ A host that was given up still has its old key, and so does its thief. `members 
 node forget such a host: the node no longer yields to it, looks for it or admits it through the firewall.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """An alarm as operators see it."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftcluster.node.alarms.catalogue import kind_of

@@ -4,8 +4,6 @@ Python runs one thread at a time. A node thread releases the GIL on every read a
 the busy threads have had their turns.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

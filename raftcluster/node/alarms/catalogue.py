@@ -7,8 +7,6 @@ detects a fault supplies only the code and a description of the specific case.
 for that page.
 """
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass
 from typing import Final, Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Debouncing, so that flapping conditions do not cause a flood of alarms. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

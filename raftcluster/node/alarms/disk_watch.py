@@ -1,7 +1,5 @@
 """Detects a hung disk. Such a disk reports no error: calls to it simply never return."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Chooses what the operator should do first, given the active alarms. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step

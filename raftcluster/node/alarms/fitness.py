@@ -8,8 +8,6 @@ it last checked its alarms. The existence of a status proves that the tick threa
 This module does no I/O.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.node.alarms.catalogue import kind_of

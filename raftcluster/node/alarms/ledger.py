@@ -4,8 +4,6 @@ Members merge their ledgers by gossip over their links, so the ledger needs neit
 does no I/O.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@
 therefore tell each other where their logs end.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Final

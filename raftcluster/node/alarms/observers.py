@@ -4,8 +4,6 @@ Members detect and exchange an observer's alarms like any others. The alarms are
 them: in the status, in events and in announcements. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from raftcluster.internal.reporting.steps import some_names

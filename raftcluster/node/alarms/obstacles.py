@@ -3,8 +3,6 @@
 These problems are harmless: once they are fixed, the members reconnect and nothing is lost.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.hosts.firewall.foreign_rules"]
 
 from collections.abc import Mapping, Sequence

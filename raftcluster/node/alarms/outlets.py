@@ -1,7 +1,5 @@
 """Announces that an alarm was raised or cleared, through the operator's command and a notification."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

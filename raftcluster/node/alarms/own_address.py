@@ -4,8 +4,6 @@ An advertised address need not belong to the host, for example behind NAT. An ad
 the host once had it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from ipaddress import ip_address

@@ -4,8 +4,6 @@ There are two such problems: a member keeps lagging behind the log, or this node
 cluster.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The node's own certificate is unsuitable: it has no host name, and its root chan
 therefore creates a self-signed certificate, which the operator may replace. Clients may present a member's certificate.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

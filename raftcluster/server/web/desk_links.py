@@ -8,8 +8,6 @@ first version of a key counts. After a restore or a recovery, the link is invali
 which no longer matches the id stored with the link.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -3,8 +3,6 @@
 The metrics are collected at scrape time and never registered globally, because a process may have several nodes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.node.backend import NodeBackend

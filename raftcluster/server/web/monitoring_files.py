@@ -1,7 +1,5 @@
 """The core's alert rules for Prometheus and its dashboard for Grafana. `assembly` adds those of the mail features."""
 
-from __future__ import annotations
-
 import json
 import textwrap
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The static files of the status page, assembled from `page/` and the parts that the extensions provide."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib.resources import files
 from string import Template

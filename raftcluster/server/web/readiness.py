@@ -1,7 +1,5 @@
 """Readiness: whether a load balancer should send greylist checks to a node."""
 
-from __future__ import annotations
-
 from raftcluster.node.alarms.fitness import unfit_reason
 from raftcluster.status import NodeStatus
 

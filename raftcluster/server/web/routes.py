@@ -4,8 +4,6 @@ Requests are handled on the web server's event loop. The function of a `Reading`
 on other threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

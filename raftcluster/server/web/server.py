@@ -1,7 +1,5 @@
 """The HTTPS listener. It has its own thread and event loop, so web requests never share a queue with checks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack

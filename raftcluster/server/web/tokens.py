@@ -4,8 +4,6 @@ Tokens are not stored, so they can be issued without a quorum and on a full disk
 The help desk instead gets a link that the cluster stores and all members accept; see `desk_links`.
 """
 
-from __future__ import annotations
-
 import hmac
 import math
 import secrets

@@ -1,7 +1,5 @@
 """The web server of a host that has no node yet. It answers probes, so that a waiting host is not restarted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 

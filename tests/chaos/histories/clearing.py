@@ -1,7 +1,5 @@
 """Returns hosts that have left the cluster to their previous state, and checks that nothing remains."""
 
-from __future__ import annotations
-
 import random
 import re
 

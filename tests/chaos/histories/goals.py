@@ -1,7 +1,5 @@
 """The membership commands: what each should achieve, how it can be mistyped, and what the manual says to do next."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """A history as data: its text, and how a seed chooses one. This module does no input or output."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import NamedTuple

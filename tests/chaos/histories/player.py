@@ -1,7 +1,5 @@
 """Plays a history: runs each command in its manner, and compares what it says with what the cluster does."""
 
-from __future__ import annotations
-
 import json
 import random
 import threading

@@ -1,7 +1,5 @@
 """Runs the commands of a history, and reads what their exit codes promise."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """What membership commands can change, as one member sees it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The command `raftcluster` for the fork server. It runs on the host whose first process has the id in `STORY_HOST`."""
 
-from __future__ import annotations
-
 import os
 
 import raftcluster

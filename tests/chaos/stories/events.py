@@ -1,7 +1,5 @@
 """What happens in a story. An event that is impossible by then does nothing, so that any event can be left out."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The machines of a story. Each has its own name, network, clock and /var/lib, and a stand-in for systemd."""
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import json

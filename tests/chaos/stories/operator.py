@@ -1,7 +1,5 @@
 """An operator who does what `raftcluster status` advises, and learns of the network only what commands print."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """One round of the operator from host to host: what each advises, and which conditions of that advice hold."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 

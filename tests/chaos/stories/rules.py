@@ -1,7 +1,5 @@
 """The rules that every story and every history must keep."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -1,7 +1,5 @@
 """Plays stories or histories side by side, shrinks one that fails, and reports."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import threading

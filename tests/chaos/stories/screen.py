@@ -1,7 +1,5 @@
 """Checks that the screen of `raftcluster status` shows what its JSON has, because people read only the screen."""
 
-from __future__ import annotations
-
 import re
 
 from raftcluster.status import NextStep

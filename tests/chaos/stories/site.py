@@ -1,7 +1,5 @@
 """The hosts of one story, the operator's terminal, and the manual's procedures for adding and retiring hosts."""
 
-from __future__ import annotations
-
 import secrets
 import shlex
 import threading

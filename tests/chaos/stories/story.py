@@ -1,7 +1,5 @@
 """A story as data: its text, how a seed chooses one, and the simpler ones. This module does no input or output."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Sends a story's changes, checks and held mail, and tracks which hosts must still store each of them."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The root file systems of mail hosts and workstations. Each is built once in a run, when a test first needs it."""
 
-from __future__ import annotations
-
 import shutil
 import zipfile
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Only these commands reach the package sources of this host. Machines that boot from the result reach only each other.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

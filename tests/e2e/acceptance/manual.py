@@ -1,7 +1,5 @@
 """The commands that the README and the manual print. The run fails if one that it needs is no longer there."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.checkout import ROOT

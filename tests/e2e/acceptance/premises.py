@@ -1,7 +1,5 @@
 """The machines of the manual, before raftcluster is set up: mx1 to mx4, a workstation, and `far`, which sends mail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A terminal on a machine, at which an operator types commands and answers their questions."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -3,8 +3,6 @@
 The product is that of HEAD, or of the commit in the variable COMMIT.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """The ways to install raftcluster and to make hosts members, each with the commands that the manual has for it."""
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 

@@ -6,8 +6,6 @@ helpful one. It has no scheduler, resource limits, evictions or network policies
 the variables of the Dockerfile.
 """
 
-from __future__ import annotations
-
 import copy
 import http.client
 import math

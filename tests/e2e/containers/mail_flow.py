@@ -1,7 +1,5 @@
 """Mail from unknown senders, which greylisting must defer. Any other reply of Postfix means that it was not checked."""
 
-from __future__ import annotations
-
 import itertools
 import smtplib
 import threading

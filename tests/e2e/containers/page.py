@@ -1,7 +1,5 @@
 """The commands that the manual's page about containers and the example's README print."""
 
-from __future__ import annotations
-
 import textwrap
 
 from tests.e2e.acceptance.manual import BLOCK, Section

@@ -1,7 +1,5 @@
 """A machine with real Podman, whose images, containers, networks and firewall rules are gone after the test."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

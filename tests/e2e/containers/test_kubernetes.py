@@ -1,7 +1,5 @@
 """The manifests in an imitation of Kubernetes, with real nodes, a real Postfix and a name server that caches."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A real amavis as a content filter. Its scanner finds nothing, but the envelope sender `bulk` scores as spam."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A real Dovecot that takes mail by LMTP for any user, and has the usual Sieve rule for spam."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A policy service that prints every request, and answers it with the action of its command line."""
 
-from __future__ import annotations
-
 import socketserver
 import sys
 

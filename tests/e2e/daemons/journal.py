@@ -3,8 +3,6 @@
 It reads no kernel messages and no audit, so it takes nothing away from a journal that the machine may have.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

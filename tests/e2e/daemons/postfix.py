@@ -1,7 +1,5 @@
 """A real Postfix for each host, isolated with its own configuration, queue, data and log, and a client for it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import pwd

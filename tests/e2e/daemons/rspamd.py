@@ -1,7 +1,5 @@
 """A real rspamd as a milter, with rspamd's own rules but no module that looks up or downloads anything."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A real rsyslogd that receives syslog over UDP, TCP and TLS with client certificates, and writes what it parsed."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

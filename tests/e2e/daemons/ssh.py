@@ -1,7 +1,5 @@
 """Runs a real sshd on test machines, with throwaway keys. Each test decides who may log in where."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """DKIM signatures, made and verified by Debian's dkimpy in the system's Python."""
 
-from __future__ import annotations
-
 import base64
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hosts with a real Postfix that has the lines of docs/mail/shared-tables.md, and a node that does not run as root."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import smtplib

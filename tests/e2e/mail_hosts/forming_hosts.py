@@ -1,7 +1,5 @@
 """Hosts that all run `raftcluster serve` with the same three variables."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

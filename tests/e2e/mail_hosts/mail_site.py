@@ -3,8 +3,6 @@
 A test sends the same message twice. The filters mark it by its envelope and its client, so the two have the same bytes.
 """
 
-from __future__ import annotations
-
 import re
 import smtplib
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Hosts, each with a node that has a quarantine, and a Postfix that routes marked mail to it."""
 
-from __future__ import annotations
-
 import re
 import smtplib
 from collections.abc import Iterator

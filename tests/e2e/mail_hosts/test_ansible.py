@@ -3,8 +3,6 @@
 Afterwards the cluster is destroyed and the package is purged.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

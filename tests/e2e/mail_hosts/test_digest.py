@@ -1,7 +1,5 @@
 """The digest on three hosts with real Postfix and rspamd. It runs as an unprivileged user in the workers' group."""
 
-from __future__ import annotations
-
 import email.policy
 import grp
 import pwd

@@ -1,7 +1,5 @@
 """The digest at a primary and a backup MX with real Postfix, set up by `postfix lines`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.e2e.mail_hosts.sites.mx_pair import SERVE, running_mx_pair

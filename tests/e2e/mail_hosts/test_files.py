@@ -1,7 +1,5 @@
 """Shared files with real Postfix instances and their postmap."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog

@@ -1,7 +1,5 @@
 """An administrator's first hour, with all parts together. It prints the commands and their output."""
 
-from __future__ import annotations
-
 import smtplib
 from contextlib import ExitStack
 from pathlib import Path

@@ -3,8 +3,6 @@
 FORMINGS sets the number of runs.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Pre-forked gateways get their verdicts within the default deadline while leaders die. It needs an idle machine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

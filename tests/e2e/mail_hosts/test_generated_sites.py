@@ -1,7 +1,5 @@
 """Many generated sites keep the rules of `sites.trial`. SEED is the first seed, and SITES their number."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

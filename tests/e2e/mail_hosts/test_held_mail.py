@@ -1,7 +1,5 @@
 """The quarantine of `serve` behind a real Postfix."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog

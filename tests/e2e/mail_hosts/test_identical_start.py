@@ -1,7 +1,5 @@
 """Hosts form a cluster when each runs the same command, with real nftables."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The test prints the figures that it measures.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import time

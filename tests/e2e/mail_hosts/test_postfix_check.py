@@ -1,7 +1,5 @@
 """The findings of `postfix check` match the behavior of a running Postfix, and `postfix lines` fixes them."""
 
-from __future__ import annotations
-
 import json
 import re
 import smtplib

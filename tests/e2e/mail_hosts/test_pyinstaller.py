@@ -1,7 +1,5 @@
 """PyInstaller freezes a node and a worker from the installed wheel, and needs no option for them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

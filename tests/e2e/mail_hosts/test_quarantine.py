@@ -3,8 +3,6 @@
 `SEED` chooses the hosts and the moments.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

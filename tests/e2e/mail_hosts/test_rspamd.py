@@ -1,7 +1,5 @@
 """The quarantine behind a real rspamd, at two hosts."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

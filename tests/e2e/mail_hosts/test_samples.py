@@ -5,8 +5,6 @@ variable MAIL_SAMPLES names, with colons between them.
 Debian has CPython's in the package libpython3.11-testsuite.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

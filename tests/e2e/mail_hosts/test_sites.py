@@ -1,7 +1,5 @@
 """A few generated sites, and chosen ones, with a running Postfix. `test_generated_sites` has many more."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """What shared files mean to the real `postmap`, and how the real `postconf` shows their use. No daemon runs."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

@@ -4,8 +4,6 @@ A reboot has the order of the systemd unit: Postfix ends, `serve` gets SIGTERM, 
 the policy server listens. `REBOOTS` is their number.
 """
 
-from __future__ import annotations
-
 import os
 import smtplib
 import threading

@@ -1,7 +1,5 @@
 """Applies each upgrade step for Postfix to each recipe of a released manual. This needs the git history."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """At sites that are set up as public guides describe, a released mail arrives as it would have unmarked."""
 
-from __future__ import annotations
-
 import re
 import smtplib
 import subprocess

@@ -3,8 +3,6 @@
 It does so for each word on standard input, and prints the word if all answers were right.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from itertools import islice

@@ -4,8 +4,6 @@ The parent uses its worker before it forks. Each thread of each child is a *call
 standard input ends. It prints a line of JSON before each check, and another with the outcome.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -3,8 +3,6 @@
 libmilter calls it on threads that it has started in C. They all share one worker.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from typing import Any

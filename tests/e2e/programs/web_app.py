@@ -1,7 +1,5 @@
 """A WSGI application that checks the mail in each request. The variable WORKER_SOCKET names its node."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

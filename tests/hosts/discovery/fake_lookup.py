@@ -1,7 +1,5 @@
 """Name lookups that are answered from a fixed table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftcluster.hosts.discovery.merge import NameLookup

@@ -1,7 +1,5 @@
 """MX and SRV records from a name server in this process. The end-to-end tests use a real one."""
 
-from __future__ import annotations
-
 import socketserver
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Configuration files of cluster software: corosync.conf, and keepalived.conf with its includes."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

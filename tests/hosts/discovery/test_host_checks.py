@@ -1,7 +1,5 @@
 """Checks of candidates: duplicates, trust realms, and the problems that keep a host from becoming a node."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """Merging the sightings of several sources into one candidate per host."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The provider `pacemaker` with recorded output of pacemaker 2.1.5 and corosync 3.1.7 on three hosts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

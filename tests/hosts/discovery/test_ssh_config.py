@@ -1,7 +1,5 @@
 """Hosts are reached as ssh_config says. The real ssh reads a file of the test."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

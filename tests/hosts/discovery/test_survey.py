@@ -1,7 +1,5 @@
 """Queries of all providers, also of other packages; connection attempts; the command `discover`."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -1,7 +1,5 @@
 """A sample artefact, sample wheels, and the facts of a sample host."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 import zipfile

@@ -1,7 +1,5 @@
 """The artefact: its hash and its verification."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

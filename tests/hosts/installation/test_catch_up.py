@@ -1,7 +1,5 @@
 """Setup and upgrade wait for a member only while it makes progress. Each poll advances the clock by ten seconds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Invites for new hosts, also after an interrupted join."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """What `setup` and `push` conclude from the hosts that have a node, or that may have one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

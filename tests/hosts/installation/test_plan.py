@@ -1,7 +1,5 @@
 """The steps of a push on a host, passwords for sudo and ssh, and the conditions of an upgrade; without hosts."""
 
-from __future__ import annotations
-
 import base64
 import io
 import subprocess

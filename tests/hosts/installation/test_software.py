@@ -1,7 +1,5 @@
 """Removal of the program at the end of a cluster: only what a push has installed, and only on the node's request."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A push refuses to make a node older than 3.0 run beside one that cannot link with it."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 

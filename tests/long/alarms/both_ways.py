@@ -8,8 +8,6 @@
 The cases mostly wait, so they run side by side.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import threading

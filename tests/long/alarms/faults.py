@@ -4,8 +4,6 @@ A fault is a function that sets a site up, and returns a context manager factory
 entered. Ending it sends no mail, and restarts no node whose alarm is judged.
 """
 
-from __future__ import annotations
-
 import itertools
 import shutil
 from collections.abc import Callable, Iterator

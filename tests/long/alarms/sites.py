@@ -1,7 +1,5 @@
 """A small cluster of `raftcluster serve` processes for one fault, and the clients that send it mail."""
 
-from __future__ import annotations
-
 import itertools
 import smtplib
 import threading

@@ -10,8 +10,6 @@ What the log has kept must arrive, and the gap must be reported.
 Exit code 1 when something is missing.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import shutil

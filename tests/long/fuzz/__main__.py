@@ -4,8 +4,6 @@ The fuzzer starts from the surface's own seeds and from what earlier runs have f
 smallest set of inputs with the same coverage goes back there; they are replayed by every run of the tests.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import re

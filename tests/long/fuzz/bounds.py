@@ -1,7 +1,5 @@
 """The cost limit of one input. It counts calls instead of seconds, so that a busy machine causes no failure."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Shared code for fuzzing state machines: two appliers get the same commands, and must reach the same state."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from functools import partial

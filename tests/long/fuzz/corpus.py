@@ -1,7 +1,5 @@
 """Loads and minimizes the saved fuzz inputs."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import logging

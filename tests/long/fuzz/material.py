@@ -4,8 +4,6 @@ They are in `material.json`, valid for a hundred years and worth nothing.
 `python -m tests.long.fuzz.material` makes others.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final

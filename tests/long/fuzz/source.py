@@ -3,8 +3,6 @@
 When the bytes are used up, every further choice is 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Replays the saved fuzz inputs, and checks that the fuzz targets detect injected defects."""
 
-from __future__ import annotations
-
 import importlib
 import logging
 import os

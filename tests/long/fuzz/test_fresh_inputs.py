@@ -1,7 +1,5 @@
 """The fuzzer, the property tests and the generated cases, on more inputs than a push tries, all drawn from `SEED`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.long.fuzz.corpus import SURFACES

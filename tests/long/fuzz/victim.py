@@ -1,7 +1,5 @@
 """One in-memory node driven by fuzz input, and the invariants that it must keep."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from random import Random

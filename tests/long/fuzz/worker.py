@@ -3,8 +3,6 @@
 Run it as `python -m tests.long.fuzz.worker SURFACE [libFuzzer's options]`.
 """
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import logging

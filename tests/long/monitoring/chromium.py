@@ -1,7 +1,5 @@
 """Chromium, as fixtures. The group `browser` is imported only when a test runs, so that any pytest can collect them."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from importlib.util import find_spec

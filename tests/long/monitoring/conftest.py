@@ -1,7 +1,5 @@
 """Three node processes with web servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 `python -m tests.long.monitoring.cost` turns the caches off; with `--cached` they are as shipped.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

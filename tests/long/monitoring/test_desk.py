@@ -3,8 +3,6 @@
 `PICTURE=docs/screenshots/help-desk.png ./run test --part browser -k picture` renews the manual's picture.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import threading

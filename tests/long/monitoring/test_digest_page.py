@@ -3,8 +3,6 @@
 `PICTURE=docs/screenshots/digest.png ./run test --part browser -k 'digest and picture'` renews the README's picture.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from email.utils import parseaddr

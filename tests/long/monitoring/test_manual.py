@@ -1,7 +1,5 @@
 """The manual's site in Chromium, both opened as files and from a web server."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

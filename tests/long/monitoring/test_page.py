@@ -1,7 +1,5 @@
 """The status page in Chromium. With `-s` its load time is printed."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Metrics, alert rules and the dashboard's queries in Prometheus, which is set up as the manual says."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The status page of a cluster without mail in Chromium, also with the cards of a program's own extensions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

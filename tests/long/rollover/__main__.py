@@ -12,8 +12,6 @@ this machine, on which all nodes, the joining host and the callers run. The figu
 there is the processor time that a member takes for a step, beyond what as many checks cost when it is quiet.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

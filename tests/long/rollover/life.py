@@ -8,8 +8,6 @@ before the join and waits, since on a host of its own its start would disturb no
 member joins whose program starts during the join, so that the two effects can be told apart.
 """
 
-from __future__ import annotations
-
 import statistics
 import threading
 import time

@@ -4,8 +4,6 @@
 [[name, policy server, checks per second, whether it returns], ...].
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -3,8 +3,6 @@
 How fast that is, is printed, and decides nothing here; `python -m tests.long.rollover` measures it.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

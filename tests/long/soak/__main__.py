@@ -18,8 +18,6 @@ A run with fewer checks than the default could not fill these buffers in time, s
 second is no substitute for time, because records then come faster than the greylist expires them.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import secrets

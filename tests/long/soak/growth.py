@@ -1,7 +1,5 @@
 """Measures a node's resource usage from `/proc` and its files, and decides whether it has grown."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

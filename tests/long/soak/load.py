@@ -1,7 +1,5 @@
 """New triplets, their retries and configuration changes at one node, a few a second, for hours."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """The measurements of the soak test, and its criteria for resource growth."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

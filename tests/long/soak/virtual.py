@@ -6,8 +6,6 @@ for two minutes, the leader too, so that leaders change and snapshots are sent. 
 reached from a replica is counted, except for its store, whose rows are counted separately.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

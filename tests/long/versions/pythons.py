@@ -1,7 +1,5 @@
 """The supported versions of Python, and a fresh environment for one of them."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

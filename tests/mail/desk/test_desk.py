@@ -1,7 +1,5 @@
 """The help desk's routes, at real nodes. tests/long/monitoring adds the browser."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

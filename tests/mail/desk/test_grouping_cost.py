@@ -1,7 +1,5 @@
 """The cost of grouping delivery attempts when a botnet forges the same sender and recipient."""
 
-from __future__ import annotations
-
 import cProfile
 
 import pytest

@@ -1,7 +1,5 @@
 """Issuing, withdrawing and revoking the help desk's access links, on real nodes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The help desk reads the members' mail logs before it scans the records."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The tests in tests/e2e/mail_hosts use the real programs.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

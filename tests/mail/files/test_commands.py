@@ -1,7 +1,5 @@
 """`raftcluster files` on real nodes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Lines that Postfix would misread are rejected. tests/e2e/mail_hosts/test_tables.py uses a real Postfix."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster import Rejected

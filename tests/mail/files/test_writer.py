@@ -1,7 +1,5 @@
 """Writing shared files to one host's folder, and validating their names and contents."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import zlib

@@ -1,7 +1,5 @@
 """Recent activity: the rates of checks, and the list of senders that are waiting to retry."""
 
-from __future__ import annotations
-
 import itertools
 
 from raftcluster import codec

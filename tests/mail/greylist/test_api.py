@@ -1,7 +1,5 @@
 """The greylist's API on an in-process host."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Any input from a mail server gets a verdict, with bounded work for any address, HELO or DNS answer."""
 
-from __future__ import annotations
-
 import asyncio
 from ipaddress import ip_address
 from typing import Any

@@ -1,7 +1,5 @@
 """Client auto-allow: counting passes, expiry, the nodes' copies, and the cost for other checks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

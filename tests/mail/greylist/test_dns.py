@@ -1,7 +1,5 @@
 """SPF, DNSBLs and the built-in exemptions, with a name server on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -1,7 +1,5 @@
 """Sets of regular expressions: they match what RE2 matches one by one, and their cost follows the size of a change."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

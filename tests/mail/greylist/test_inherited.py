@@ -1,7 +1,5 @@
 """Every check path finds inherited records, which were imported under another greylister's keys."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The tests block RE2's compiler to simulate the seconds that the largest lists take to compile.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

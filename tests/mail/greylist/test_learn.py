@@ -1,7 +1,5 @@
 """`greylist learn` reads rotated logs."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The syntax of list files, and their atomic import."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from pathlib import Path
 from typing import Any

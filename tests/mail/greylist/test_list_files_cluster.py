@@ -1,7 +1,5 @@
 """`greylist lists import` against real nodes."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A new entry matches the mail that its author meant, or is refused with a spelling that does."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster import list_warning

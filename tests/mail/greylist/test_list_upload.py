@@ -1,7 +1,5 @@
 """The chunk size of a list upload adapts to the speed of the link. The clock is simulated."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The greylist's lists: patterns, precedence, and their effect on checks."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 from struct import error

@@ -3,8 +3,6 @@
 The rule: a sender is deferred for exactly the rest of the delay since its first attempt, and passes from then on.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

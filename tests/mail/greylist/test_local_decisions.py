@@ -1,7 +1,5 @@
 """Local decisions while the cluster does not answer, and their merge."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

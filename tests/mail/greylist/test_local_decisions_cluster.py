@@ -3,8 +3,6 @@
 A node decides alone, keeps its decisions over a restart, and the cluster takes them over.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from pathlib import Path

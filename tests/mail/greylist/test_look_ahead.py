@@ -1,7 +1,5 @@
 """A node asks DNS while the cluster decides. That changes when a query is sent, and nothing else."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from collections import Counter

@@ -1,7 +1,5 @@
 """The `acheck` calls of an event loop are submitted as lists, and each still gets its own answer."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import closing

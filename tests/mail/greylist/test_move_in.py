@@ -1,7 +1,5 @@
 """Migration from other greylisters. The real programs wrote the databases in tests/mail/greylist/importers."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import io

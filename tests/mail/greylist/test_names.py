@@ -3,8 +3,6 @@
 The examples are model-written in the styles of these providers.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 Each row is a scenario: a sequence of steps, with the expected verdict of each check.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import pytest

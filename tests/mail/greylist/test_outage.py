@@ -1,7 +1,5 @@
 """Checks during an outage: which of them wait for the cluster, and for how long."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Listing, forgetting, exporting, importing and merging records."""
 
-from __future__ import annotations
-
 import csv
 import itertools
 import json

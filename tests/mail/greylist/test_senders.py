@@ -3,8 +3,6 @@
 The tests cover pools, changes of the prefix length, known senders and correspondents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

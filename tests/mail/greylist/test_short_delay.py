@@ -1,7 +1,5 @@
 """Every cluster may have a greylist delay below a minute."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Conversion of Unicode domains to punycode."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.mail.greylist.envelope.idn import to_ascii_address, to_ascii_domain

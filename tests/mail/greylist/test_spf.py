@@ -1,7 +1,5 @@
 """SPF with a real `raftcluster serve`, asked as Postfix asks it, and a name server on loopback."""
 
-from __future__ import annotations
-
 import json
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Compiled SPF records give the results of the evaluator, and need no other answers than it does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """A mail with an unhashable field does not harm the other mails with which a node processes it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

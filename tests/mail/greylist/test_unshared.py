@@ -1,7 +1,5 @@
 """`replicate = off`: each node decides from its own table, which is merged when replication is enabled again."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 The nodes, links and disks are real.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

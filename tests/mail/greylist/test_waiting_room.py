@@ -1,7 +1,5 @@
 """Under overload, checks are queued. Those that time out there get one degraded verdict and are never submitted."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor

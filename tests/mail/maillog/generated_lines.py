@@ -3,8 +3,6 @@
 To see how two versions differ, run `python generated_lines.py SEED COUNT` with each on the PYTHONPATH, and compare.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

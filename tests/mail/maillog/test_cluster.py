@@ -1,7 +1,5 @@
 """The merged mail logs of a cluster over real links, and the output of the command."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """The exporter over real sockets: delivery, repetitions and gaps."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Golden lines of entries in CEF, in syslog and in the journal."""
 
-from __future__ import annotations
-
 import re
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """The mail log's entries, files and settings."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """The mail logs of several nodes, merged while they are read."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """The mail log of real nodes: all sources of decisions, and nothing in replicated state."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

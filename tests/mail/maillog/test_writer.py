@@ -1,7 +1,5 @@
 """The writer: entries reach the files, checks never wait for it, and dropped entries are counted."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

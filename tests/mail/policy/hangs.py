@@ -1,7 +1,5 @@
 """Blocks a node's tick thread, so that the policy server gets no verdict from it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A real node answers Postfix even if its tick thread or disk hangs, and no request blocks the node."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

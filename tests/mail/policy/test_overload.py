@@ -1,7 +1,5 @@
 """An overloaded node still answers in time, reports the overload in its health, and recovers."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

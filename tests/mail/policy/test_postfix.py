@@ -1,7 +1,5 @@
 """The address of the policy server in Postfix's main.cf."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The parser of the policy protocol."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

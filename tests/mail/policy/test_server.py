@@ -1,7 +1,5 @@
 """The policy server over real sockets, with a greylist in this process."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Gives these tests a real `postconf`, also on a machine without Postfix."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess

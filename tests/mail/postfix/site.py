@@ -1,7 +1,5 @@
 """A site's main.cf and master.cf, on which the tests run `raftcluster postfix` and the real `postconf`."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

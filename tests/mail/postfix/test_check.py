@@ -1,7 +1,5 @@
 """Errors and informational remarks of `postfix check`."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.mail.postconf import read_configuration

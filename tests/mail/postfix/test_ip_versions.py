@@ -1,7 +1,5 @@
 """Postfix must have the IP version of each address that it is given."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The configuration changes that `postfix lines` generates, and the settings that it preserves."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node raises an alarm if the local Postfix depends on a service that the node does not run."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`postfix check` warns exactly when external clients can reach the policy check for outgoing mail."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.mail.postfix.site import (

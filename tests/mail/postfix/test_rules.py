@@ -1,7 +1,5 @@
 """`raftcluster postfix` on the configurations of many sites, with the real `postconf` and no running Postfix."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

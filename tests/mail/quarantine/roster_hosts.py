@@ -1,7 +1,5 @@
 """Several hosts with a quarantine that form a cluster from a roster."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A single node with a quarantine, and helpers that send it mail over LMTP."""
 
-from __future__ import annotations
-
 import json
 import re
 import smtplib

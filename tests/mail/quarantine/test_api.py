@@ -1,7 +1,5 @@
 """The quarantine's API: capture, release, seals and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import inspect

@@ -1,7 +1,5 @@
 """Held mail is restored intact from backups, and mail missing from a backup or a restored cluster is reported."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """A full quarantine on a real node: the alarm, its remedies, and bulk release and discard."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

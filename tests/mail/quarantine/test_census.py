@@ -1,7 +1,5 @@
 """`verify`, `quarantine show` and `quarantine release` report the actual state of each message's copies."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The quarantine on three real nodes with a real SMTP server."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Held messages are copied to every host with a quarantine, and deleted there when their record is removed."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

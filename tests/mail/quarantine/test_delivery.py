@@ -1,7 +1,5 @@
 """The SMTP transaction of a released message."""
 
-from __future__ import annotations
-
 import smtplib
 from collections.abc import Iterator
 

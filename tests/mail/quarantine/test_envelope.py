@@ -1,7 +1,5 @@
 """Envelopes accept what MAIL and RCPT can transmit, verbatim, and nothing else."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

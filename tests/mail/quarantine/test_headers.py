@@ -1,7 +1,5 @@
 """Parsing the headers of a held message: decoded text, and the verdict of spam and virus filters."""
 
-from __future__ import annotations
-
 import base64
 from itertools import permutations
 

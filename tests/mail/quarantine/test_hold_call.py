@@ -1,7 +1,5 @@
 """`quarantine.hold` on a node and on a worker."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import ipaddress

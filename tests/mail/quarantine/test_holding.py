@@ -1,7 +1,5 @@
 """`serve --quarantine` at one node: from LMTP to the store, the commands, and back to a mail server."""
 
-from __future__ import annotations
-
 import smtplib
 import time
 from concurrent.futures import ThreadPoolExecutor

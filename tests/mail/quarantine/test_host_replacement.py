@@ -1,7 +1,5 @@
 """Hosts are emptied one at a time, as docs/cluster/forming.md says, and no held message is lost."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

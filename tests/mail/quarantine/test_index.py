@@ -1,7 +1,5 @@
 """The search index avoids reading messages, and search results never depend on its state."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`raftcluster quarantine list` and `show` at real nodes, with mail that has come by LMTP."""
 
-from __future__ import annotations
-
 import json
 import smtplib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The quarantine's state machine, also against a simple model."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

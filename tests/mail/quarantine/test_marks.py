@@ -1,7 +1,5 @@
 """The headers that mark a message as spam are renamed when it is released."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

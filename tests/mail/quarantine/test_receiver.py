@@ -1,7 +1,5 @@
 """The LMTP receiver alone: a message arrives as it was sent, and the memory that it takes is bounded."""
 
-from __future__ import annotations
-
 import itertools
 import multiprocessing
 import random

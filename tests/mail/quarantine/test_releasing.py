@@ -1,7 +1,5 @@
 """Repeated releases and exports of a held message, on a real node."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

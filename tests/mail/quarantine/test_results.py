@@ -1,7 +1,5 @@
 """What a recipient's state says about earlier releases."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.mail.quarantine.alone import ReleaseNote

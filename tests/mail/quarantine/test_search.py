@@ -1,7 +1,5 @@
 """`Quarantine.search` in an embedding program: matching, pagination and the fields of results."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftcluster.errors import Rejected

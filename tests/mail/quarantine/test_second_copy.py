@@ -1,7 +1,5 @@
 """A message is on a second host before its hold returns, and no member can stop the quarantine."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

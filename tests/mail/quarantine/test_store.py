@@ -1,7 +1,5 @@
 """The packed sets and the store behave like plain sets and folders, in a fraction of the memory."""
 
-from __future__ import annotations
-
 import math
 import random
 import sys

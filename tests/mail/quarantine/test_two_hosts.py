@@ -1,7 +1,5 @@
 """When one of two hosts fails, the other behaves as docs/cluster/members.md describes."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """After a recovery or restore, acknowledged mail is preserved, and mail that Postfix will resend is not."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

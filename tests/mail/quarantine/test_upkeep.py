@@ -1,7 +1,5 @@
 """The quarantine's settings, eviction, and bulk discard and release, without real nodes."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

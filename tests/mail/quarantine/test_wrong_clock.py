@@ -1,7 +1,5 @@
 """A wrong clock on one host deletes no held mail, and cluster time can be corrected in both directions."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable

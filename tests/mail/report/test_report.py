@@ -1,7 +1,5 @@
 """The greylist report, computed from handwritten mail logs with known outcomes."""
 
-from __future__ import annotations
-
 import gc
 import json
 import tracemalloc

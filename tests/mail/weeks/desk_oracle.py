@@ -1,7 +1,5 @@
 """Checks the help desk's rows for one envelope against the actual delivery attempts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Two real nodes with a test's clock, as Postfix and the help desk's page see them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

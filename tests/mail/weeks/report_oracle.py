@@ -1,7 +1,5 @@
 """Checks the report against the actual delivery attempts of the senders in `walkers.py`."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

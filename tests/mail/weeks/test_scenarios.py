@@ -1,7 +1,5 @@
 """Two-node scenarios for the help desk, members and training. "Desk allow" is the desk's `let-through` call."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Generated weeks of mail. `SEED=5000 WEEKS=1000` runs more of them, and `SEED=5017 WEEKS=1` repeats one."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 

@@ -5,8 +5,6 @@ It shuffles addresses of equal preference, IPv4 and IPv6 alike, so it may reach 
 in its queue for `minimal_backoff_time` (300 s by default) or longer. See postconf(5).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

@@ -5,8 +5,6 @@ greylist; `test_scenarios.py` has such senders. `walkers.py` adds senders that t
 them. Their mail is recorded separately, in `Walkers.mails`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable

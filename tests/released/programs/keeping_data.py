@@ -1,7 +1,5 @@
 """The released examples and programs of the manual that keep data from one run to the next."""
 
-from __future__ import annotations
-
 import ast
 import re
 import secrets

@@ -3,8 +3,6 @@
 Those tests say what each program printed and returned when it was released.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs a released program that keeps data, and runs it again after an hour, after a week and after a year."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -4,8 +4,6 @@ test_programs.py reads only the newest release, so it would notice an edit of th
 If this fails, follow the block in keeping_data.py. If the manual no longer has the program, set its `last_in`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.released.programs.keeping_data import PROGRAMS

@@ -1,7 +1,5 @@
 """The examples and programs of the newest release do on this checkout's library what they did."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Times are milliseconds of cluster time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ workload tells it what clients believe, in true time. Stamps are milliseconds of
 seconds of true time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

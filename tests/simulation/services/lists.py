@@ -4,8 +4,6 @@ The checker reads the committed commands and their results in order, and keeps i
 of cluster time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ The checker reads the committed commands and their results in order, and keeps i
 that processes read from their own tables with that model. Times are milliseconds of cluster time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

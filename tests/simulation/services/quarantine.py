@@ -8,8 +8,6 @@ and what its claimer believes in true time, follows the rules of a lease: see `l
 cluster time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The requests and acknowledgements of a cluster's callers, and the counts that its tables must therefore hold."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A cluster of `writer` processes on loopback, which a test can crash, restart, query and check."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -4,8 +4,6 @@ Each is called with (cluster, victim, failpoint, count) while all nodes are writ
 crashed. The result is the node whose answer to a command is still unread, or None.
 """
 
-from __future__ import annotations
-
 import signal
 from contextlib import suppress
 from subprocess import TimeoutExpired

@@ -25,8 +25,6 @@ A check is known by (seed, round, node, number): from these follow its triplet a
 what every record must have counted.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Interprets the answers of DNS blocklists (RFC 5782)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """A size-bounded cache whose entries expire."""
 
-from __future__ import annotations
-
 import time
 from collections import OrderedDict
 

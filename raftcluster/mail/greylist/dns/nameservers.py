@@ -1,7 +1,5 @@
 """Finds a node's name servers, and decides which queries are not worth sending to the system's resolver."""
 
-from __future__ import annotations
-
 # Only the node uses it, so workers do not load it.
 __lazy_modules__ = ["raftcluster.mail.greylist.dns.results"]
 

@@ -4,8 +4,6 @@ A failed lookup may be the fault of a sender's domain, so it only triggers a pro
 influence. Only probes can establish that the name servers are not working.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -6,8 +6,6 @@ sender's domain, so it never changes the order. Only a server whose probes fail 
 succeeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Types for the questions and results of DNS lookups."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 An SPF pass does not exempt mail by default, because spam domains publish SPF records, too.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.mail.greylist.dns.results import DnsResults

@@ -6,8 +6,6 @@ A client may control the records, as well as the sender and HELO that their macr
 given only what can affect this client, and the limits apply to all records of one evaluation combined.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from contextlib import suppress

@@ -14,8 +14,6 @@ remain valid, because the first match decides. All other clients have no compile
 Everything here runs on the resolver's event loop.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from bisect import bisect_left, bisect_right

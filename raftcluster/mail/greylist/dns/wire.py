@@ -5,8 +5,6 @@ no bound on the work, and pycares does not expose the TTL of a negative answer. 
 blocklists need, and bounds its work. The tests compare it with dnspython.
 """
 
-from __future__ import annotations
-
 import struct
 from _socket import AF_INET, AF_INET6, inet_ntop  # Importing pysyncobj breaks socket.inet_ntop.
 from typing import Final, NamedTuple

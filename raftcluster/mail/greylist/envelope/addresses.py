@@ -7,8 +7,6 @@ service_of      0100018f2a7b3c4d-1a2b3c4d-...@amazonses.com  ->  #@amazonses.com
 mailbox_of      prvs=1234abcdef=user+shop@d                  ->  user@d
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final, NamedTuple

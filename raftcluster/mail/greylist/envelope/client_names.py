@@ -8,8 +8,6 @@ even in the registered domain, outweighs numbers.
 Names are classified on the node, never in `apply`, because nodes may have different editions of the Public Suffix List.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["publicsuffixlist"]
 
 import re

@@ -5,8 +5,6 @@ Python. Python's `idna` codec is not used because it follows the 2003 standard, 
 they are two domains (RFC 5891).
 """
 
-from __future__ import annotations
-
 import unicodedata
 from contextlib import suppress
 from functools import lru_cache

@@ -3,8 +3,6 @@
 None of these tests needs a DNS lookup. To add an exemption, see docs/contributing/greylist-rules.md.
 """
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator
 from importlib.resources import files

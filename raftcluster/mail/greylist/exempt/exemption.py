@@ -4,8 +4,6 @@ A condition sees only its own part. So stage 1 can use the same function to deci
 two cannot disagree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import lru_cache

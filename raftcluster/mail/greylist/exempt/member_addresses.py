@@ -5,8 +5,6 @@ member retries. Arbiters relay no mail and are not exempt. This node learns whet
 member's hello message, so a member becomes exempt only once it has connected.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import time
 from collections.abc import Callable

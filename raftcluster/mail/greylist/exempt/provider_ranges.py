@@ -4,8 +4,6 @@ The ranges are fetched from the providers' SPF records, and stored in the lists 
 exempt regardless of its name and sender, and even while DNS is down.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.codec import Value

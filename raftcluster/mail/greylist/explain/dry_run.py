@@ -1,7 +1,5 @@
 """Runs a mail through the stages of a check without recording it, so that `explain` needs no rules of its own."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import partial

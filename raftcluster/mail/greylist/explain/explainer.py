@@ -1,7 +1,5 @@
 """Implements `Greylist.explain`: a dry run, whose verdict is annotated with the results of the lists and DNS."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.greylist.explain.dry_run"]
 
 import time

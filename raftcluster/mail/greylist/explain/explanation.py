@@ -10,8 +10,6 @@ In addition to the keys that `Greylist.explain` describes, its result has these:
 * `reply` is the reply text for a deferred mail, and is empty for one that passes. The `Explainer` adds this key.
 """
 
-from __future__ import annotations
-
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.machine import ReadTables

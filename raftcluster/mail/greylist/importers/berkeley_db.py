@@ -5,8 +5,6 @@ are therefore copied in hot-backup order, and recovery is run on the copy. Perl'
 because it is installed wherever postgrey runs, in the version that wrote the logs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 Times are in seconds since the epoch.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field

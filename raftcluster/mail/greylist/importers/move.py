@@ -4,8 +4,6 @@ The migration first reads everything. It then changes the settings, merges the r
 is safe to repeat.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

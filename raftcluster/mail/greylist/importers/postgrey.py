@@ -6,8 +6,6 @@
 A triplet has passed if its two times are at least the delay apart. With `--privacy` each key is replaced by its SHA-1.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Finds postgrey's command-line options, and translates them to greylist settings."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads the string values of a Redis or Valkey database, from its RDB file or from the server via `redis-cli`."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ rows are then joined into one. There may be millions of rows, so they are buffer
 memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Final

@@ -4,8 +4,6 @@ A key is a prefix followed by either `m` and a hash of the envelope, or `b` and 
 time of the first attempt. Each pass renews the key's expiry, which is the only evidence of a pass.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Helpers that stream a previous greylister's files within size limits, and run external tools such as `redis-cli`."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

@@ -1,7 +1,5 @@
 """Buffers rows in a temporary file, so that the memory use of a migration does not grow with its size."""
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Extracts rows from the output of `mysqldump`, `pg_dump` and SQLite's `.dump`. No statement is executed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

@@ -5,8 +5,6 @@ the client and sender, and `domain_awl` has the client and domain. The rows of t
 records.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

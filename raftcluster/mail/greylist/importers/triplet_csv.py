@@ -5,8 +5,6 @@ having just been seen. It counts as passed unless the column `passed` says other
 order of day and month that the other dates of its file show.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterable

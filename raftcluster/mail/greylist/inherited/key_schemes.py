@@ -6,8 +6,6 @@ those of postgrey 1.37, sqlgrey 1.8 and rspamd 3.4.
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache

@@ -6,8 +6,6 @@ command gives its triplet an ordinary record. If that command is lost, the tripl
 state machine is unaware of all this: it sees only records without addresses, which expire like any others.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Sequence

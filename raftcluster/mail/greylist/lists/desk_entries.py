@@ -5,8 +5,6 @@ those networks passes regardless of SPF. If the client is in one of those networ
 entry also matches addresses that differ from the sender's only in a per-message identifier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Explains why each entry does or does not match a mail. Independent of the index, so tests can compare the two."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftcluster.mail.greylist.lists import rules

@@ -4,8 +4,6 @@ Senders control the names and addresses that are matched, so the engine is RE2, 
 expression and tries many expressions in one pass. This module may be called from any thread.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["re2"]
 
 import re

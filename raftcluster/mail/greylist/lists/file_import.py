@@ -3,8 +3,6 @@
 The import runs in the caller's process, so that a node does not read or parse files for its clients.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.internal.text_files", "raftcluster.mail.greylist.lists.file_syntax"]
 
 import os

@@ -12,8 +12,6 @@ because guessing could exempt mail that the file rejects. A line that merely mat
 with a warning (see `pitfalls`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

@@ -11,8 +11,6 @@ Tables
     parts     version + part number (8 bytes) -> `FilePart`
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

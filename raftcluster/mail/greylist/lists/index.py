@@ -1,7 +1,5 @@
 """The in-memory index in which checks look up the list entries in force. An index may be used from any thread."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cached_property, reduce

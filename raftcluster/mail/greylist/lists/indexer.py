@@ -13,8 +13,6 @@ is therefore divided as follows:
    `NOT_READY` until the new one is built, and are answered according to the setting `on_unavailable`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ r"""A prefilter that rules out regular expressions by the literal text that they
 name costs up to 40 us per 1,000 expressions, which is too slow for a burst of checks against 100,000 expressions.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -19,8 +19,6 @@ Patterns arrive in normal form. Expired entries are ignored, and are deleted onl
 so that unchanged lists add no work to a log entry.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 `apply` must not use this module.
 """
 
-from __future__ import annotations
-
 from _socket import AF_INET, AF_INET6, inet_ntop, inet_pton  # Importing pysyncobj breaks socket.inet_ntop.
 from collections.abc import Mapping
 from typing import Final

@@ -3,8 +3,6 @@
 `apply` must not use this module, because its results depend on the node's versions of RE2 and Unicode.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

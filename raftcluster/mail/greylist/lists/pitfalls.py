@@ -4,8 +4,6 @@ A regular expression is tested with a generated example of what it matches. If c
 that the expression no longer matches, the warning quotes the example.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Access to the greylist's lists from another process."""
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.calls.preparation", "raftcluster.calls.remote_stream"]
 
 from operator import attrgetter

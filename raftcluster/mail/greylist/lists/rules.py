@@ -28,8 +28,6 @@ shortest.
 This module is pure: it uses no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Address, IPv6Network, NetmaskValueError

@@ -16,8 +16,6 @@ cannot be set. One row in the node's local store preserves the guess across rest
     greylist-clock -> the time of the last decision, and the first guessed time that is not corrected yet, or 0
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

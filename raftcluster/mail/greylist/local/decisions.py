@@ -16,8 +16,6 @@ One background thread does the work. It starts with the first decision, or immed
 `decide`, `merge_first` and `close` may be called from any thread.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import OrderedDict

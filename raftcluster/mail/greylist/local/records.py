@@ -7,8 +7,6 @@
 Corrupt rows are dropped, so that the remaining rows can still be merged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from struct import Struct, error
 from typing import Final, NamedTuple, Protocol

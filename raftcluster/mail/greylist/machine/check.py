@@ -23,8 +23,6 @@ An outcome has the fields of `CheckOutcome`:
 Both are big-endian and packed by hand, because every node reads and writes them once per check.
 """
 
-from __future__ import annotations
-
 import typing
 from struct import Struct
 from typing import Any, Final, NamedTuple, Self, overload

@@ -10,8 +10,6 @@ from that, a check looks up its client only if it has the `CLIENT` flag, so defe
 here. A row expires one `life` after it was last written; its key is in the expiry index, like a triplet's.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from hashlib import blake2b
 from struct import Struct

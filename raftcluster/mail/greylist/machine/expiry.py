@@ -10,8 +10,6 @@ the record is either deleted or rescheduled for its new expiry time. An expired 
 and checks ignore it. Once its feature is enabled, `pace` determines how many keys each log entry processes.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

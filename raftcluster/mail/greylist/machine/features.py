@@ -1,7 +1,5 @@
 """Feature gates for everything added to the replicated state of the greylist and its lists since the first release."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.machines.feature_gate import FeatureTable

@@ -12,8 +12,6 @@ for the time since the last step, capped at `LONGEST_STEP_MS` so that an idle pe
 produces too few entries for that rate, `idle_expiry` adds some.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.machines.machine_parts import NUMBER, STATE

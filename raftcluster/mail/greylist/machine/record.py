@@ -13,8 +13,6 @@ A row is packed by hand because every node reads and writes one per check, and m
 `join` is commutative, associative and idempotent, so copies may be merged in any order and repeatedly.
 """
 
-from __future__ import annotations
-
 from itertools import starmap
 from struct import Struct
 from typing import Final, NamedTuple

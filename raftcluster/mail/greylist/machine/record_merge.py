@@ -7,8 +7,6 @@ expired or forgotten records do not come back, and no wait in progress restarts.
 commutative, associative and idempotent at any given time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from struct import error
 from typing import Final

@@ -5,8 +5,6 @@ and wide patterns such as regular expressions. A record must match all of the pa
 selection is a mapping from kind to normalized pattern.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from itertools import compress

@@ -13,8 +13,6 @@ counters, until the expiry index reaches it. That way its key is in the index on
 again.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from struct import Struct
 from typing import Final, NamedTuple

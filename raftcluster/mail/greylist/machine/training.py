@@ -6,8 +6,6 @@ may arrive long after the normal window, so while training lasts, a first attemp
 this after training ends. Decisions from a node's local table use the normal window.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from raftcluster.machine import ReadTables, Tables

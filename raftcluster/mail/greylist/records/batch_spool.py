@@ -1,7 +1,5 @@
 """Keeps the batches of an import between checking its file and merging it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from tempfile import SpooledTemporaryFile

@@ -4,8 +4,6 @@ A correspondent is stored as the record of the expected reply, with the network 
 and forgotten like any triplet. It expires one `life` after the last mail to it.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.mail.greylist.envelope.addresses",
     "raftcluster.mail.greylist.machine.machine",

@@ -1,7 +1,5 @@
 """Drives expiry when mail produces too few log entries to do so, as at an idle site after a large import."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftcluster.internal.concurrency.occasional import Occasional

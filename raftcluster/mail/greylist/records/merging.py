@@ -5,8 +5,6 @@ work as they did: one has the host's prefix lengths, and some have the triplets 
 lists stay behind, because they are configuration. So do forgotten patterns, which would hit the cluster's own records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import batched, groupby

@@ -4,8 +4,6 @@ The lines of one message share a queue id. A message is outgoing if it came from
 from an authenticated client, and the `smtp` client delivered it. Mail that is only forwarded is not outgoing.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Iterator

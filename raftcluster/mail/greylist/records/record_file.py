@@ -16,8 +16,6 @@ Times are in milliseconds of cluster time. Address bytes that are not valid UTF-
 text that a spreadsheet would interpret as a formula is prefixed with an apostrophe.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import os

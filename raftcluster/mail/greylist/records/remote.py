@@ -1,7 +1,5 @@
 """Access to the greylist's records from another process."""
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.calls.remote_stream",
     "raftcluster.mail.greylist.records.record_file",

@@ -1,7 +1,5 @@
 """Adjusts the greylist's rows when a cluster is restored and its time is set back."""
 
-from __future__ import annotations
-
 from raftcluster.config.paging import scan_lazily
 from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import Tables

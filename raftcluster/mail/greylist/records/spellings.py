@@ -1,7 +1,5 @@
 """Turns a caller's patterns into selections of records, which find a domain in all of its spellings."""
 
-from __future__ import annotations
-
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.envelope.idn import spellings_of
 from raftcluster.mail.greylist.lists.rules import CLIENT, network_bits, normal_pattern

@@ -28,8 +28,6 @@ The work happens after the verdict, so that no check has to wait for it:
 This is best effort: the queue is bounded and kept only in memory, and nothing is done while `replicate` is off.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Sequence

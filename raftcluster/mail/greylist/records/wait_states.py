@@ -9,8 +9,6 @@ store:
 * A deferral during `training` was really a pass. The settings history shows when training was on.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["raftcluster.mail.greylist.records.record_file"]
 
 from collections.abc import Callable

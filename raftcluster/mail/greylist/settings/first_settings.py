@@ -3,8 +3,6 @@
 The `two_hosts` option lets each host keep greylisting while the other is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any

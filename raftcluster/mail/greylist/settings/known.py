@@ -5,8 +5,6 @@ and the state machine answers a command with an older revision by returning the 
 command, so the settings are also reread if no answer has confirmed them for a second.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress

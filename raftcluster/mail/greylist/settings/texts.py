@@ -1,7 +1,5 @@
 """Parsing of human-readable values for the greylist's settings."""
 
-from __future__ import annotations
-
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import to_seconds
 from raftcluster.mail.greylist.machine.settings import CHOICES, DURATIONS

@@ -6,8 +6,6 @@ after the check. A client that is missing from the cache is greylisted as usual.
 at most once a second.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Validation of the mails of `check_many`, and collection of their verdicts in order. Used by nodes and workers."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Logging of the verdicts of an asyncio check whose task is canceled, and therefore cannot log them itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The batch of mails that the stages pass along, and the possible outcomes for a mail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol

@@ -4,8 +4,6 @@ Each caller screens and packs its mail on its own thread. The checks that accumu
 thread then share one operation in the log, and one pass through the later stages.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ A verdict is counted where its caller gets it. The node's timeout and the caller
 the same check, and only one of the two is delivered.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import OrderedDict, deque

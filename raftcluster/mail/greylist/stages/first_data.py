@@ -4,8 +4,6 @@ Such a node knows neither the settings nor the lists. If they arrive in time, as
 cluster, the checks are screened again. Otherwise they get the verdict `WITHOUT_SETTINGS`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ It covers stages 1 to 4. The policy server does the work of stage 5 itself, beca
 from the verdict: it enforces its own deadline, and logs what it actually answered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ date, and would defer the mail from now until the end of its deadline. It is the
 the deferral, and stage 4 takes it over. DESIGN.md lists the cases in which such a mail passes after all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ The calls that tasks make in one iteration of their loop are submitted, recorded
 has the loop to itself is submitted at once.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

@@ -1,7 +1,5 @@
 """A watchdog that enforces the deadlines of checks while the tick thread, which normally does so, is stalled."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

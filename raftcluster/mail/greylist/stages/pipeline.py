@@ -4,8 +4,6 @@ A caller uses it in two steps. `prepare` screens and packs the mails. It records
 still abort. `start` submits the mails, and does not wait for their answers.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Only a few slices are in flight at a time, so other callers get their turn, and 
 list. The slices that cannot start in time are never submitted. All of the work is done by the caller's thread or task.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
 
 import asyncio

@@ -19,8 +19,6 @@ precedes that change in the log, and everything that a node decides alone follow
 out of time for the cluster is repacked here, and stays in this stage.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from copy import copy

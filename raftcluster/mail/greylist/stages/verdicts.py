@@ -1,7 +1,5 @@
 """Conversion of the outcomes of stage 3 into verdicts."""
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Sequence

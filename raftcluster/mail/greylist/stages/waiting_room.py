@@ -5,8 +5,6 @@ bypasses the room, so that Postfix never queues behind a program's backlog. Its 
 `policy.admission` lowers that bound on a slow node.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -6,8 +6,6 @@ host joined. A message that was held a moment ago is not *due* yet and is not co
 make a host unready. Nor does it become due while it is arriving, however long that takes.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 Any member can run it, even one without a quarantine. It works page by page to keep its memory use bounded.
 """
 
-from __future__ import annotations
-
 __lazy_modules__ = [
     "raftcluster.mail.quarantine.copies.copies",
     "raftcluster.mail.quarantine.held_mail",

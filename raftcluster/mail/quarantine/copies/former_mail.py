@@ -19,8 +19,6 @@ None of this applies if no record was lost when the host changed its cluster, as
 The files without a record are then only those of deferred or deleted mail, which the sweeper removes as always.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shutil

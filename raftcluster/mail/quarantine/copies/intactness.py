@@ -1,7 +1,5 @@
 """Decides whether a held message is intact, based on its record and the state of each host's copy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 

@@ -7,8 +7,6 @@ may then be empty. If many messages are in question, comparing the checksums of 
 step.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Mapping, Sequence

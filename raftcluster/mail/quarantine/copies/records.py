@@ -8,8 +8,6 @@ expiries, and the latest audit trail entries. If the record count then shows tha
 comparison runs sooner.
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_right
 from collections.abc import Callable, Sequence

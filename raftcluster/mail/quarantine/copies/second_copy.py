@@ -9,8 +9,6 @@ Only these confirmations judge a transfer, so it may take any time, and only sil
 tried first. If it fails or is silent for a moment, the next one gets the message too.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -6,8 +6,6 @@ its record and an administrator may want to save it. No file is deleted before a
 or while its capture is in progress.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """The held-mail part of `verify`: asks all hosts to check their files, and evaluates the census."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator, Mapping

@@ -9,8 +9,6 @@ audit trail. If the index is still incomplete, it is compared with all ids, newe
 *survey* is such a comparison that continues to the end, and thereby checks every entry for damage.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import threading

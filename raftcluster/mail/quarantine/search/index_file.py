@@ -1,7 +1,5 @@
 """Storage for the search index: an SQLite database with the searchable text of each held message."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """Matching of held messages against search terms."""
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata

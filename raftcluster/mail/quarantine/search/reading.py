@@ -1,7 +1,5 @@
 """Reads held messages for a search: their records on the tick thread, and their headers on the caller's thread."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ Every result is freshly read from its record and its header. A call searches for
 cursor for the next call. If the host has an `index`, the search uses it to skip messages that cannot match.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final

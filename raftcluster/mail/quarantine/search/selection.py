@@ -5,8 +5,6 @@ matches only whole addresses and whole domains in the envelope. It ignores the F
 can set them freely.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Composes a site from a seed, out of what postconf(5) and master(5) allow."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

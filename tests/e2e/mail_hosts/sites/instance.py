@@ -1,7 +1,5 @@
 """A real Postfix that takes on one site's configuration after another, and starts within milliseconds."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Two hosts with a node and a Postfix each, and the SMTP dialogues that are held with them."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import smtplib

@@ -1,7 +1,5 @@
 """Finds the pieces of Postfix's configuration that the pages and the examples show."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from typing import NamedTuple

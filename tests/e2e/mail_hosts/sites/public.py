@@ -4,8 +4,6 @@ Each has the order of permits, barriers, tables, filters and ports that its proj
 services are the stand-ins of these tests, and TLS is left out.
 """
 
-from __future__ import annotations
-
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.site import SiteSettings, smtpd
 

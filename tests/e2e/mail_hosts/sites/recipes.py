@@ -4,8 +4,6 @@ A *recipe* has the pieces of configuration that a text shows, the sites that it 
 condition on a site repeats a sentence of that text: if a recipe harms a site, correct the text first.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import shlex

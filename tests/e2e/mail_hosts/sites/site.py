@@ -1,7 +1,5 @@
 """A site's configuration, and the clients, addresses and ports that all sites share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 DOMAIN = "site.example"

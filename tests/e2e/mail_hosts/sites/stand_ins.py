@@ -3,8 +3,6 @@
 Each filter leaves a header `X-Passed`. A mail's subject says which of them is to mark it.
 """
 
-from __future__ import annotations
-
 import re
 import smtplib
 import socketserver

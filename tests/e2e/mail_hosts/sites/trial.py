@@ -12,8 +12,6 @@ A `lines` that declines every site would keep these rules, so `judge_declines` l
 site counts among those, too, if `lines` and `check` say that its table of all mailboxes exempts mail.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -3,8 +3,6 @@
 A step may repair a site, but must not make it worse: see `UpgradeTrial.take`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -3,8 +3,6 @@
 No answer may cost much work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 They concern members, tokens, generations and amendments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

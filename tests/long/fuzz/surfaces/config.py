@@ -1,7 +1,5 @@
 """Commands of the configuration, well-formed and not, through the applier."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import sha256
 from typing import Any

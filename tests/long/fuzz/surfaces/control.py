@@ -1,7 +1,5 @@
 """A caller's input on the control socket: a message, the call that it names, its arguments, and the answer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """A sender's HELO and addresses, as a mail server hands them on: each mail is deferred at first, for little work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -3,8 +3,6 @@
 They reach transport/frames.py, and the reader of the hello that comes in the first frame.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ They are a token as an operator may type it, an unknown host's request to a memb
 chain of manifests, certificates, and what a host says of itself.
 """
 
-from __future__ import annotations
-
 import atexit
 import base64
 import shutil

@@ -1,7 +1,5 @@
 """Commands of leases, well-formed and not, through the applier."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

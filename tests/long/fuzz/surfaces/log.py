@@ -1,7 +1,5 @@
 """Possibly corrupt log segments, and a node that restarts from them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The mail log: untrusted values on their way to files and a SIEM, lines of a file, and what members ask and answer."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 They carry forged terms, indexes, votes and snapshots, or nonsense.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A policy client's input: the protocol, the question in it, the greylist's answer, and the line that Postfix gets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftcluster.errors import FrameError, RaftclusterError, Rejected

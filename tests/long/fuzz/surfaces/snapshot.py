@@ -1,7 +1,5 @@
 """A snapshot as a member may send it: head, pieces, blocks in them, and the sum."""
 
-from __future__ import annotations
-
 import atexit
 import hashlib
 import tempfile

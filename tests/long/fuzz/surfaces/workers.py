@@ -1,7 +1,5 @@
 """Bytes on the worker socket: what a worker sends to its node, and what a node sends to its workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """A host for the greylist's state machine, and builders for its commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftcluster.mail.greylist.machine.check import NULL_SENDER, CheckOutcome, command

@@ -1,7 +1,5 @@
 """The replicated greylist: commands, settings, and a clean-up that is bounded, complete and never early."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Expiry and `forget` are rate-limited by cluster time, and expiry keeps up with any traffic pattern."""
 
-from __future__ import annotations
-
 from itertools import count, islice
 
 import pytest

@@ -1,7 +1,5 @@
 """Serialization of records, and merging two copies of a record with `join`."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Normalization of triplets (network, sender, recipient), and the decision to pass or defer."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

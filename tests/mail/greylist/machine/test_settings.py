@@ -1,7 +1,5 @@
 """Validation of settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What the administrator may do in a compared week: the settings, the entries of the lists, and the moves."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Has a release and this checkout play the same weeks, and reports the first step of each week in which they differ."""
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import hashlib

@@ -3,8 +3,6 @@
 It writes the transcript of each week to `FOLDER/SEED.json.gz`, and then prints the seed.
 """
 
-from __future__ import annotations
-
 import gc
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The senders of a compared week, the spellings of their addresses, and mail that is invalid."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

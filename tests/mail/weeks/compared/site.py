@@ -3,8 +3,6 @@
 Node 0 is the only voter and node 1 an observer. So node 1 loses its quorum, and gets it back, without an election.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 import time

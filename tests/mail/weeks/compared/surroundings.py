@@ -8,8 +8,6 @@ This cannot be undone, so only the process of a player does it. It relies on the
 * The waits in `LONG_WAITS` are constants with these names, in any module of the greylist.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

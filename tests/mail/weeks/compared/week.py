@@ -4,8 +4,6 @@ Release 0.5.2 does not decide the mails of a list in order. So no two mails of a
 unless one is an exact repeat of the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial

@@ -1,7 +1,5 @@
 """The texts that were reworded after the compared release. Apart from these phrases, all texts must be identical."""
 
-from __future__ import annotations
-
 from typing import Any
 
 REWORDED: dict[str, str] = {}

@@ -1,7 +1,5 @@
 """The name server of the compared weeks, which has SPF records and a block list, and is slow for some senders."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
