@@ -4,6 +4,9 @@ from pathlib import Path
 
 from raftcluster.cli.destroy_plan import cluster_plan
 from raftcluster.lifecycle.teardown_steps import describe, from_notes, other_steps, removal
+from raftcluster.lifecycle.teardown_watch import unreached_steps
+
+(UNREACHED,) = map(describe, unreached_steps())
 
 
 def row(node, notes, *, reached=True):
@@ -11,13 +14,13 @@ def row(node, notes, *, reached=True):
 
 
 def test_full_plan_keeps_each_task_with_its_host():
-    plan = [row("mx1", ["for you to do: edit main.cf"]), row("mx2", ["is down"], reached=False)]
-    assert cluster_plan(plan, in_full=True) == "mx1:\n  1. for you to do: edit main.cf\nmx2:\n  1. is down"
+    plan = [row("mx1", ["for you to do: edit main.cf"]), row("mx2", [], reached=False)]
+    assert cluster_plan(plan, in_full=True) == f"mx1:\n  1. for you to do: edit main.cf\nmx2:\n  1. {UNREACHED}"
 
 
 def test_short_plan_ends_with_the_tasks_of_all_hosts():
     steps = ["for you to do: edit main.cf", "stop the node"]
-    plan = [row("mx1", steps), row("mx2", ["is down"], reached=False), row("mx3", steps)]
+    plan = [row("mx1", steps), row("mx2", [], reached=False), row("mx3", steps)]
     assert cluster_plan(plan, in_full=False).splitlines() == [
         "mx1:",
         "  1. stop the node",
@@ -25,7 +28,7 @@ def test_short_plan_ends_with_the_tasks_of_all_hosts():
         "  1. stop the node",
         "for you to do:",
         "  1. mx1, mx3: edit main.cf",
-        "  2. mx2: is down",
+        f"  2. mx2: {UNREACHED}",
     ]
 
 

@@ -72,7 +72,7 @@ def test_every_blocking_method_has_an_async_version_with_the_same_signature(api:
         if other in found:
             assert inspect.iscoroutinefunction(found[other]) or other in ("awatch", "asubscribe"), other
             one, two = inspect.signature(found[name]).parameters, inspect.signature(found[other]).parameters
-            assert list(one.values()) == list(two.values()), other
+            assert list(map(str, one.values())) == list(map(str, two.values())), other  # Each has its own `T`.
 
 
 class BlockingHost(LocalHost):

@@ -86,7 +86,7 @@ def test_reprs_show_the_type_name_and_state(cluster):
     assert repr(limits) == f"<Limits 'limits' version 1, handle on {node!r}>"
     assert repr(Limits.sent) == "<Table 'sent'>"
     assert repr(limits.sent) == f"<BoundTable 'sent', handle on {node!r}>"
-    assert repr(limits.take) == "<command take(user: 'str', count: 'int' = 1) -> 'int'>"
+    assert repr(limits.take) == "<command take(user: str, count: int = 1) -> int>"
     assert repr(limits.take.batch()) == "<CallBatch of 0 calls>"
     with node.lease("scanner") as lease:
         assert repr(lease) == f"<Lease 'scanner', held with token {lease.token}>"

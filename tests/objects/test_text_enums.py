@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from raftcluster import Rejected
+from raftcluster import Rejected, TryAgain
 from raftcluster.objects import Dict, Replicated, Set, Table, command
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement
 from raftcluster.objects.definition import ANNOUNCE
@@ -66,7 +66,7 @@ def test_str_enum_commands_fail_while_any_member_runs_release_0_2():
     announce("1", present)
     announce("2", released)
     machine.apply(["begin", {}], tables, 0)
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises(TryAgain) as caught:
         machine.apply(["put", {"state": "DONE"}], tables, 0)
     assert caught.value.message == (
         "the cluster runs version 1 of tickets.put, and the call has state: str where State is expected"

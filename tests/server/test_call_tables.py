@@ -1,6 +1,5 @@
 """The tables of calls generate methods that check their arguments, and that can decode their results."""
 
-import inspect
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import NamedTuple
@@ -9,6 +8,7 @@ import pytest
 
 from raftcluster import Client, NotRunning, Worker
 from raftcluster.calls.call_table import ApiPart, result_decoder
+from raftcluster.internal.annotations import signature_of
 from raftcluster.internal.records import decoder, plain
 from tests.library.public_calls import PARTS
 from tests.support.program import CALLS
@@ -43,7 +43,7 @@ def test_call_that_records_an_author_names_that_parameter():
     """The socket replaces the author with the caller's user only if the function that it runs has the parameter."""
 
     def has_author(function):
-        return function is not None and "author" in inspect.signature(function).parameters
+        return function is not None and "author" in signature_of(function).parameters
 
     shared = [call for call in CALLS.values() if (call.workers or call.right) and call.run is not None]
     assert [call.name for call in shared if has_author(call.api) and not has_author(call.run)] == []

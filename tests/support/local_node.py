@@ -9,6 +9,7 @@ from raftcluster.errors import Rejected
 from raftcluster.events.audit import Audited
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.lifecycle.backup.schedule import BackupScheduler, ScheduledBackups
+from raftcluster.lifecycle.teardown_steps import other_steps
 from raftcluster.mail.extensions import MailExtensions
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.quarantine.copies.census import Census
@@ -38,7 +39,9 @@ class LocalTeardown:
         self._node_id = node_id
 
     def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
-        return [{"node": "mx1", "node_id": self._node_id, "reached": True, "steps": ["record the event", "stop"]}]
+        steps = ["record the event", "stop"]
+        row = {"node": "mx1", "node_id": self._node_id, "reached": True}
+        return [{**row, "steps": steps, "actions": other_steps(*steps)}]
 
     def progress(self) -> dict[str, Value]:
         return {"event_id": None}

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcluster.errors import RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import RaftclusterError, Rejected, TryAgain, Unavailable
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists import machine as machine_of_lists
 from raftcluster.mail.greylist.lists.explanation import match_entry
@@ -350,17 +350,28 @@ def test_nearly_full_lists_are_not_searched_for_expired_entries_while_there_is_r
         ["remove", [["rule", "client", 7]], "", "", ""],
         ["remove", [["rule", "client", "x" * 10_000]], "", "", ""],
         ["remove", [["no", "such", "entry"]], "", "", ""],
-        ["upload", "short", 0, ["allow", "client", ["*"], [""]]],
-        ["upload", 32 * "a", -1, ["allow", "client", ["*"], [""]]],
         ["upload", 32 * "a", 0, ["allow", "client", [], []]],
         ["upload", 32 * "a", 0, ["allow", "client", [7], [""]]],
-        ["import", "f", "", 32 * "a", [["added", [4 * [""]], 1]], "", "", ""],
         ["import", "f", "", "", [["added", [7], 1]], "", "", ""],
         b"bytes",
     ],
 )
 def test_malicious_list_command_is_rejected_and_changes_nothing(host: LocalHost, command: Any) -> None:
     with pytest.raises(Rejected):
+        host.propose("lists", command)
+    assert host.tables["lists"].image() == LocalHost([ListsMachine()]).tables["lists"].image()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["upload", "short", 0, ["allow", "client", ["*"], [""]]],
+        ["upload", 32 * "a", -1, ["allow", "client", ["*"], [""]]],
+        ["import", "f", "", 32 * "a", [["added", [4 * [""]], 1]], "", "", ""],
+    ],
+)
+def test_part_of_an_unknown_upload_is_refused_and_changes_nothing(host: LocalHost, command: Any) -> None:
+    with pytest.raises(TryAgain, match="interrupted"):
         host.propose("lists", command)
     assert host.tables["lists"].image() == LocalHost([ListsMachine()]).tables["lists"].image()
 
