@@ -38,7 +38,9 @@ def health(ctx: click.Context, timeout: float) -> None:
     """
     try:
         with explaining_errors(timeout):
-            status = control(timeout).status()
+            client = control(timeout)
+            client.keep_timeouts()  # Mail waits for a restart, so the check must not wait it out.
+            status = client.status()
         found = raftcluster.NodeHealth.from_status(status)
     except RaftclusterError as error:
         found = raftcluster.NodeHealth.from_error(error)

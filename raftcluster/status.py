@@ -330,7 +330,7 @@ class OptionalStatus(TypedDict, total=False):
     web: WebStatus
     """URL and certificate fingerprint of the web page, if the service has one."""
     starting: bool
-    """True while the service is still starting. Only the web server adds this key."""
+    """True while the service starts, stops or changes its cluster, so that mail is refused or has to wait."""
 
 
 class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
@@ -355,7 +355,7 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     two_hosts: str
     """In a cluster of two voters, a note on what one host can still do if the other fails. Otherwise empty."""
     may_stop: NotRequired[bool]
-    """True if the cluster keeps its quorum when this node stops now. Check it before each step of a rolling restart.
+    """True if the cluster keeps its quorum when this node stops now.
 
     One of two voters may stop only if it then gives up its vote, as `serve` and a `Service` do by default.
     """

@@ -67,6 +67,10 @@ class Client(RemoteNode):
 class CommandLineClient(Client):
     """A `Client` with the further calls that only the command line makes. Their modules are imported on first use."""
 
+    def keep_timeouts(self) -> None:
+        """Let calls time out as usual, even while the service restarts its node."""
+        self._client.restart_seconds = 0.0
+
     def config_pages(self) -> ConfigPages:
         """Return the listings of the configuration in pages."""
         from raftcluster.config.remote import CALLS, ConfigPages

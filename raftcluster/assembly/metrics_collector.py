@@ -124,7 +124,7 @@ def _reader(source: object) -> Callable[[], list[Family]]:
     def read_service(service: CoreService[Any]) -> list[Family]:
         if not hasattr(service, "node"):
             raise Unavailable("the service has not started", subject="service")
-        return read_metrics(NodeBackend.of(service.node), service._whole_status())  # noqa: SLF001 - It is no public API.
+        return read_metrics(NodeBackend.of(service.node), service.node.status())
 
     if isinstance(source, CoreNode):
         return lambda: read_metrics(NodeBackend.of(source), source.status())

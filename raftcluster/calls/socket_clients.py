@@ -124,6 +124,8 @@ class ControlClient(StreamClient):
 
     def __init__(self, path: str | os.PathLike[str], timeout: float, on_fork: Callable[[bool], None]) -> None:
         super().__init__(path, timeout)
+        self.restart_seconds = limits.RESTART_SECONDS
+        """How long a call waits for a service that restarts its node, even beyond its timeout."""
         self._lasting = _LastingControlClient(path, None, None, on_fork)
         self._forget_connections()
         forks.on_fork(self, ControlClient._forget_connections)
@@ -152,7 +154,7 @@ class ControlClient(StreamClient):
         forks.notice()
         with self._lock:
             if len(self._own) < OWN_CONNECTIONS:
-                connection = NodeConnection(path, reconnects=False)
+                connection = NodeConnection(path, reconnects=False, restart_seconds=self.restart_seconds)
                 self._own.add(connection)
                 return connection
             if (shared := self._shared.get(path)) is None:

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.calls.known_node import OutdatedNode
-from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed
+from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed, TryAgain
 from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.internal.system import volumes
@@ -67,6 +67,8 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
         return _step_for_error("not-permitted", error, launcher.me)
     if isinstance(error, OutdatedNode):
         return _step_for_error("outdated", error, launcher.me)
+    if isinstance(error, TryAgain):  # The service restarts its node.
+        return simple_step("busy", error.message, HostCommand(launcher.me, "wait", error.remedy))
     if is_silent:
         return _hanging(path, error, launcher)
     try:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from raftcluster.node.extensions import Extensions
     from raftcluster.node.own_vote import OwnVote
     from raftcluster.node.replication import Replication
+    from raftcluster.node.status import StatusReader
     from raftcluster.objects.api import Objects
     from raftcluster.storage.directory import DataDirectory
     from raftcluster.transport.mesh import Mesh
@@ -51,6 +52,7 @@ class NodeBackend:
     objects: Objects
     own_vote: OwnVote
     replication: Replication
+    status_reader: StatusReader
     supervision: Supervision
     applied_index: Callable[[], int]
     """Returns the index of the last applied entry. It tells workers where their changes begin."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
 from raftcluster.config.api import Config
@@ -24,7 +24,7 @@ from raftcluster.node.leader_view import match_indexes
 from raftcluster.node.membership import NodeMembership
 from raftcluster.node.own_vote import OwnVote
 from raftcluster.node.replication import Replication
-from raftcluster.status import MemberRow, NodeStatus, ReplicaStatus, Role
+from raftcluster.status import MemberRow, NodeStatus, OptionalStatus, ReplicaStatus, Role
 from raftcluster.transport.handshake import VERSION_FIELD
 from raftcluster.transport.ports import LinkInfo
 
@@ -55,6 +55,8 @@ class StatusReader:
         self._own_vote = own_vote
         self._runtime = replication.runtime
         self._mesh = replication.mesh
+        self.of_service: Callable[[], OptionalStatus] = OptionalStatus
+        """Returns the keys of the service that runs the node, which sets this attribute. Never blocks."""
 
     def read(self) -> NodeStatus:
         """Return the node's current status. See `Node.status` for the errors."""
@@ -104,6 +106,7 @@ class StatusReader:
             "preferred": preferred,
             **self._monitor.status(),
             **self._membership.status(),
+            **self.of_service(),
             "members": rows,
             "may_stop": False,
             "next_step": None,

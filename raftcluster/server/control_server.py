@@ -6,7 +6,7 @@ __lazy_modules__ = ["raftcluster.lifecycle.forming.empty_host"]
 
 import asyncio
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
@@ -19,7 +19,6 @@ from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, R
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.node.backend import NodeBackend
-from raftcluster.node.node_calls import StatusWatch
 from raftcluster.server.call_server import CallServer, OfferedCall, ServedNode, offered_calls, user_name
 from raftcluster.server.client_connection import ClientConnection
 
@@ -56,31 +55,15 @@ class ControlServer(CallServer):
     _threads_per_queue = 8
     _can_streams_wait = False  # An administrator's watches are long-lived, so excess ones are refused immediately.
 
-    def __init__(
-        self,
-        node: CoreNode,
-        path: str | os.PathLike[str],
-        extra: Callable[[], Mapping[str, Value]],
-        steps: HostSteps | None = None,
-    ) -> None:
+    def __init__(self, node: CoreNode, path: str | os.PathLike[str], steps: HostSteps | None = None) -> None:
         """Set up the server. The socket is not created until `start` is called.
 
         Args:
             node: The node that executes the calls.
             path: The path of the socket.
-            extra: Returns additional keys for `status`, such as the addresses and counters of other sockets.
             steps: The owner of further calls, if the service changes its cluster by itself.
         """
-
-        def status(node: NodeBackend) -> Value:
-            return {**node.api.status(), **extra()}
-
-        def watch(node: NodeBackend, *, every: float = 1.0) -> StatusWatch:
-            return StatusWatch(lambda: status(node), every)
-
         calls = offered_calls(node)
-        for name, run in (("status", status), ("status.watch", watch)):
-            calls[name] = calls[name]._replace(call=replace(calls[name].call, run=run))
         if steps is not None:
             calls |= {call.name: OfferedCall(call, steps) for call in steps.calls}
             for name in _ADMITTING if steps.may_need_restart() else ():
@@ -112,10 +95,8 @@ class ControlServer(CallServer):
 class GroupServer(ControlServer):
     """A control socket for a Unix group. It serves only the calls that the right permits; see `calls.access`."""
 
-    def __init__(
-        self, node: CoreNode, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]
-    ) -> None:
-        super().__init__(node, access.group_socket(directory, right), extra)
+    def __init__(self, node: CoreNode, directory: Path, right: Right, group: str | int) -> None:
+        super().__init__(node, access.group_socket(directory, right))
         self._directory = directory
         self._right: Right = right
         self._group = int(group) if str(group).isdecimal() else group

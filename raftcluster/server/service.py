@@ -41,7 +41,7 @@ from raftcluster.server.open_files import raise_file_limit
 from raftcluster.server.stoppable import LOOK_SECONDS, EndReason, Stoppable
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
-from raftcluster.status import NodeStatus, OptionalStatus
+from raftcluster.status import OptionalStatus
 from raftcluster.transport.handover import FormerServer, Handover
 
 if TYPE_CHECKING:
@@ -106,6 +106,8 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._worker_server: WorkerServer | None = None
         self._web: WebServer | None = None
         self._is_started = False
+        # Whether all servers of the present node listen, and its start is complete.
+        self._is_serving = False
         self._has_formed = False
 
     def __repr__(self) -> str:
@@ -158,6 +160,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
             vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
             node = self._open_node()
             self._backend = NodeBackend.of(node)
+            self._backend.status_reader.of_service = self._status
             self.node = node
             starting.callback(self.node.close)
             self._backend.own_vote.is_given_up_at_stop = self._gives_up_vote
@@ -175,7 +178,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
             self._handover.end_restart()
             # An administrator may stop another member once this service has started, so this node must vote by then.
             self._backend.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
-            self._is_started = True
+            self._is_started = self._is_serving = True
             if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
             self._supervisor.notify("READY=1")
@@ -184,6 +187,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
 
     def _stop_node(self) -> None:
         """Stop the servers and close the node, if it runs."""
+        self._is_serving = False
         with self._node_parts:
             for server in self._call_servers if self._handover.is_changing else ():
                 server.drain()
@@ -278,12 +282,12 @@ class CoreService[NodeT: CoreNode](Stoppable):
             starting.callback(self._handover.dispose, FormerServer(server.close, server.is_idle, server.retire))
             self._call_servers.append(server)
 
-        start(ControlServer(self.node, self._path / CONTROL, self._status, self._steps))
+        start(ControlServer(self.node, self._path / CONTROL, self._steps))
         for right, group in self._groups.items():
             if group is None:  # A crash may have left the socket of a group that is no longer configured.
                 group_socket(self._path, right).unlink(missing_ok=True)
             else:
-                start(GroupServer(self.node, self._path, right, group, self._status))
+                start(GroupServer(self.node, self._path, right, group))
         if self._web_address is not None:
             probes.close()  # This frees the port.
             web = self._make_web_server(self._web_address)
@@ -298,10 +302,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         with _needing_web_extra():
             from raftcluster.server.web.server import WebServer
 
-        return WebServer(self._backend, address, self._whole_status)
-
-    def _whole_status(self) -> NodeStatus:
-        return {**self.node.status(), **self._status(), "starting": not self._is_started}
+        return WebServer(self._backend, address)
 
     def _wait_before_listening(self) -> None:
         if not self._handover.is_restarting:  # A restart has already waited.
@@ -320,8 +321,8 @@ class CoreService[NodeT: CoreNode](Stoppable):
         return False
 
     def _status(self) -> OptionalStatus:
-        """Return the keys that the servers add to the node's status."""
-        added: OptionalStatus = {}
+        """Return the keys that the service adds to the node's status."""
+        added: OptionalStatus = {"starting": not self._is_serving or self._handover.is_changing}
         if self._worker_server is not None:
             added["workers"] = {"path": self._worker_server.path, **self._worker_server.stats()}
         if self._web is not None:

@@ -514,7 +514,7 @@ class Cluster:
         return self._temporary / f"workers{number}.sock"
 
     def _serve_control(self, number: int) -> None:
-        server = ControlServer(self._nodes[number], self.path(number) / CONTROL, extra=dict)
+        server = ControlServer(self._nodes[number], self.path(number) / CONTROL)
         server.start()
         self._control_servers[number] = server
 

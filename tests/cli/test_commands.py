@@ -39,7 +39,7 @@ def node() -> LocalNode:
 
 @pytest.fixture
 def run(node: LocalNode, tmp_path: Path) -> Iterator[Run]:
-    server = ControlServer(node, tmp_path / "control.sock", lambda: {"policy": {"address": "inet:127.0.0.1:1"}})
+    server = ControlServer(node, tmp_path / "control.sock")
     server.start()
 
     def invoke(*arguments: str, given: str | io.BytesIO = "") -> Result:

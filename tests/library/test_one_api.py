@@ -325,7 +325,7 @@ def test_client_of_a_group_cannot_do_what_only_workers_may(site, tmp_path, right
         with client.lease("of-a-group"):
             pass
 
-    with closing(GroupServer(site.node, tmp_path, right, os.getgid(), dict)) as server, Client(server.path) as client:
+    with closing(GroupServer(site.node, tmp_path, right, os.getgid())) as server, Client(server.path) as client:
         server.start()
         assert client.about().keys().isdisjoint(["without", "text"])
         assert client.lease.list()

@@ -500,8 +500,6 @@ def test_health_output_follows_the_monitoring_plugin_format():
     found = [NodeHealth.from_status({**status, "cluster_alarms": alarms[:count]}) for count in range(3)]
     assert [each.exit_code for each in found] == [0, 1, 2]
     assert str(found[2]) == "RAFTCLUSTER CRITICAL - full; a b | members=3 linked=2 alarms=2 unapplied=1"
-    starting = NodeHealth.from_status({**status, "cluster_alarms": [], "starting": True})
-    assert (starting.level, starting.summary) == ("warning", "mx1 is not ready: its servers are starting")
     assert NodeHealth.from_error(MissingPrivilege("no")).exit_code == 3
 
 

@@ -231,7 +231,8 @@ class Member:
     def serve_control(self) -> None:
         from raftcluster.server.control_server import ControlServer
 
-        self.control = ControlServer(self.node, self.path / "control.sock", dict)
+        extra = [dict] if raftcluster.__version__ < "4" else []
+        self.control = ControlServer(self.node, self.path / "control.sock", *extra)
         self.control.start()
 
     def changes(self) -> list[tuple[str, str]]:

@@ -20,7 +20,7 @@ KEY = "a1b2c3d4e5f6g7h8i9j0k1l2m3"
 def test_dnsbl_key_is_redacted_for_the_read_group(tmp_path: Path, right: str, key: str) -> None:
     node = LocalNode()
     node.greylist.configure({"dnsbl": ZONES.format(KEY)})
-    with closing(GroupServer(node, tmp_path, right, os.getgid(), dict)) as server:
+    with closing(GroupServer(node, tmp_path, right, os.getgid())) as server:
         server.start()
         client = Client(tmp_path / f"{right}.sock", timeout=60)
         assert client.greylist.settings().dnsbl == ZONES.format(key)

@@ -49,7 +49,7 @@ def node() -> LocalNode:
 
 @pytest.fixture
 def server(node: LocalNode, tmp_path: Path) -> Iterator[ControlServer]:
-    server = ControlServer(node, tmp_path / "control.sock", lambda: {"policy": "inet:127.0.0.1:1"})
+    server = ControlServer(node, tmp_path / "control.sock")
     server.start()
     yield server
     node.held.set()
@@ -99,11 +99,6 @@ def test_control_server_forwards_calls_to_the_node_and_returns_results(client: C
     assert client.greylist.settings().delay == 240
     assert client.greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["key"]
     assert client.greylist.stats()["records"] == 0
-
-
-def test_status_includes_fields_added_by_the_service(client: Client) -> None:
-    assert client.status()["policy"] == "inet:127.0.0.1:1"
-    assert client.status()["id"] == "node-1"
 
 
 @pytest.mark.parametrize(

@@ -78,7 +78,7 @@ def clients(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), OTHER_USER, OTHER_USER))
     with ExitStack() as running:
         worker = running.enter_context(Worker(cluster.worker(0).path))
-        server = running.enter_context(closing(GroupServer(cluster[0], tmp_path, "change", os.getgid(), dict)))
+        server = running.enter_context(closing(GroupServer(cluster[0], tmp_path, "change", os.getgid())))
         server.start()
         yield {"workers": worker, "change": Client(server.path)}
 

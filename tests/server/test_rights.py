@@ -31,7 +31,7 @@ def cluster():
 def clients(cluster, tmp_path, monkeypatch):
     """A client of each socket, whose user is neither root nor the node's."""
     monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), OTHER_USER, OTHER_USER))
-    servers = {right: GroupServer(cluster[0], tmp_path, right, os.getgid(), dict) for right in ("read", "change")}
+    servers = {right: GroupServer(cluster[0], tmp_path, right, os.getgid()) for right in ("read", "change")}
     servers["control"] = make_control_server(cluster[0], tmp_path / "control.sock")
     with ExitStack() as running:
         for server in servers.values():

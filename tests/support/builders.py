@@ -126,7 +126,7 @@ def make_observer(**callbacks: Callable[..., None]) -> Observer:
 
 def make_control_server(node: Any, path: str | Path) -> ControlServer:
     """Return a control socket without a service, which adds nothing to the status."""
-    return ControlServer(node, path, extra=dict)
+    return ControlServer(node, path)
 
 
 def make_config(host: Host, local: LocalRows, peers: Peers = NO_PEERS) -> Config:

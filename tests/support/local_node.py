@@ -149,6 +149,7 @@ class LocalNode:
             "cluster_alarms": [{"code": "clock", "subject": "mx1", "text": "off", "remedy": ""}],
             "alarms_age": 0.0,
             "members": rows,
+            "policy": {"address": "inet:127.0.0.1:1"},
         }
 
     def wait_ready(self, seconds: float) -> None:

@@ -101,6 +101,8 @@ def unready(statuses: Statuses) -> str:
             if row["trails_by"] is not None and row["trails_by"] > TRAILS:
                 return f"{row['name']} trails by {row['trails_by']} entries"
     for name, status in statuses.items():
+        if status.get("starting"):
+            return f"{name} is still starting"
         if any(copy["step"] != "sending" for copy in status.get("copies", ())):
             return f"{name} is still receiving a copy of the tables"
     unhealthy = [name for name, each in statuses.items() if each["failure"] or each["storage"] != "ok"]

@@ -56,11 +56,11 @@ _ISSUED_BY: Final = {
 }
 
 
-def routes(node: NodeBackend, status: Callable[[], NodeStatus]) -> dict[str, Route]:
+def routes(node: NodeBackend) -> dict[str, Route]:
     """Return the routes of the core and the extensions by path. Raises `Rejected` for an invalid or duplicate path."""
-    own = Reading(status, WEB_STATUS_SECONDS)
-    scrape = Reading(lambda: metrics.scrape(node, status()), WEB_STATUS_SECONDS)
-    overview = Reading(lambda: _overview(node, status()), WEB_OVERVIEW_SECONDS)
+    own = Reading(node.api.status, WEB_STATUS_SECONDS)
+    scrape = Reading(lambda: metrics.scrape(node, node.api.status()), WEB_STATUS_SECONDS)
+    overview = Reading(lambda: _overview(node), WEB_OVERVIEW_SECONDS)
 
     async def probe(find_fault: Callable[[NodeStatus], str], word: str) -> str:
         try:
@@ -195,13 +195,11 @@ class RouteHandler(RequestHandler):
         self.write(f"{text}\n")
 
 
-def _overview(node: NodeBackend, status: NodeStatus) -> str:
+def _overview(node: NodeBackend) -> str:
     overview = node.api.overview()
-    for member in overview["members"]:
-        if member["id"] == node.api.id:
-            member["status"] = status  # This status also has the keys that the servers add.
     # A member that is cut off from the leader may have different alarms from the rest.
-    statuses = [status, *(each["status"] for each in overview["members"] if each["status"])]
+    statuses = [each["status"] for each in overview["members"] if each["status"] and each["id"] != node.api.id]
+    statuses.insert(0, node.api.status())
     alarms = {each.key: each for one in reversed(statuses) for each in NodeHealth.from_status(one).alarms}
     overview["alarms"] = [each.to_value() for each in sorted(alarms.values(), key=lambda each: each.urgency)]
     return json.dumps(overview, separators=(",", ":"))

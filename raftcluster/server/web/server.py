@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, Final
 
@@ -22,7 +21,7 @@ from raftcluster.node.backend import NodeBackend
 from raftcluster.server.web import tokens
 from raftcluster.server.web.certificate import WebCertificate, log
 from raftcluster.server.web.routes import RouteHandler, SecretReader, routes
-from raftcluster.status import NodeStatus, WebStatus
+from raftcluster.status import WebStatus
 from raftcluster.transport import sockets, tls
 
 WEB_CONNECTIONS: Final = 64
@@ -40,11 +39,10 @@ queue_foreign_loggers("tornado.access", "tornado.application", "tornado.general"
 class WebServer:
     """The web server of one node. Any thread may call `start` and `close`, once each."""
 
-    def __init__(self, node: NodeBackend, listen: tuple[str, int], status: Callable[[], NodeStatus]) -> None:
-        """Set up the server. `status` returns the node's status, including the keys that its servers add."""
+    def __init__(self, node: NodeBackend, listen: tuple[str, int]) -> None:
         self._node = node
         self._listen = listen
-        self._routes = routes(node, status)
+        self._routes = routes(node)
 
     def start(self) -> None:
         """Bind and serve. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
