@@ -28,7 +28,7 @@ from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, to_async
 from raftcluster.internal.waiting.leaders import LeaderCallback, LeaderThread
 from raftcluster.node import node_calls
-from raftcluster.node.interface import NodeInterface
+from raftcluster.node.api import CoreNodeApi
 from raftcluster.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from raftcluster.membership.remote import RemoteCerts, RemoteMembers, RemoteTokens
     from raftcluster.node.machine_calls import RemoteLeaders, RemoteObjects, RemoteProposer, RemoteQueries
     from raftcluster.node.remote import RemoteTeardown
-    from raftcluster.node.web_calls import RemoteWeb
     from raftcluster.notifications.remote import RemoteNotifications
+    from raftcluster.server.web.calls import RemoteWeb
     from raftcluster.verification.report import VerificationReport
 
 
@@ -150,7 +150,7 @@ class RemoteNode(node_calls.NodeCalls, Closing):
     _remote_objects = RemotePart["RemoteObjects"]("node.machine_calls.RemoteObjects", arguments=_lasting)
     _proposer = RemotePart["RemoteProposer"]("node.machine_calls.RemoteProposer", arguments=_lasting)
     _queries = RemotePart["RemoteQueries"]("node.machine_calls.RemoteQueries", arguments=_lasting)
-    _web = RemotePart["RemoteWeb"]("node.web_calls.RemoteWeb")
+    _web = RemotePart["RemoteWeb"]("server.web.calls.RemoteWeb")
 
     @property
     def _objects(self) -> RemoteObjects:
@@ -194,27 +194,27 @@ class RemoteNode(node_calls.NodeCalls, Closing):
         """Return the schema of each state machine, as `Node.schemas` does."""
         return self.status()["schemas"]
 
-    @declared_by(NodeInterface.propose, as_given=True)
+    @declared_by(CoreNodeApi.propose, as_given=True)
     def propose(self, given: dict[str, Any]) -> Value:
         return self._proposer.propose(**_with_chosen_id(given))
 
-    @declared_by(NodeInterface.apropose, as_given=True)
+    @declared_by(CoreNodeApi.apropose, as_given=True)
     async def apropose(self, given: dict[str, Any]) -> Value:
         return await self._proposer.apropose(**_with_chosen_id(given))
 
-    @declared_by(NodeInterface.submit, as_given=True)
+    @declared_by(CoreNodeApi.submit, as_given=True)
     def submit(self, given: dict[str, Any]) -> None:
         self._proposer.submit(**_with_chosen_id(given))
 
-    @declared_by(NodeInterface.submit_many, as_given=True)
+    @declared_by(CoreNodeApi.submit_many, as_given=True)
     def submit_many(self, given: dict[str, Any]) -> None:
         self._proposer.submit_many(**given)
 
-    @declared_by(NodeInterface.query, as_given=True)
+    @declared_by(CoreNodeApi.query, as_given=True)
     def query(self, given: dict[str, Any]) -> Any:
         return self._queries.query(**given)
 
-    @declared_by(NodeInterface.aquery, as_given=True)
+    @declared_by(CoreNodeApi.aquery, as_given=True)
     async def aquery(self, given: dict[str, Any]) -> Any:
         return await self._queries.aquery(**given)
 
