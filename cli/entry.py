@@ -16,8 +16,8 @@ from typing import Any
 _OBJECTS_PER_COLLECTION = 100_000
 """New objects after which a command collects garbage. Its imports create fewer, and hardly any of those is garbage."""
 
-may_start_over = False
-"""True if the process runs only `serve`, which may therefore replace it by a new one with the same command line."""
+runs_only_serve = False
+"""True if the process runs only `serve`, which may therefore move the application to a child process."""
 
 
 def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> Any:
@@ -25,13 +25,13 @@ def run(args: list[str] | None = None, *options: Any, **named_options: Any) -> A
 
     A program that loads this entry point may pass the arguments of a click command. With `args`, it keeps its handlers.
     """
-    global may_start_over
+    global runs_only_serve
     # On other systems, `main` reports an error.
     if args is None and sys.platform == "linux":
         # If the parent ignores SIGCHLD, this process does too, and every program that it runs would seem to succeed.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         if command_name(sys.argv[1:]) == "serve":
-            may_start_over = _has_own_command_line()
+            runs_only_serve = _has_own_command_line()
             # `serve` replaces these handlers before it starts anything that it would have to close or undo.
             for number in (signal.SIGTERM, signal.SIGINT):
                 signal.signal(number, lambda *_: os._exit(0))

@@ -6,11 +6,12 @@ import logging
 import os
 import platform
 import signal
-from collections.abc import Iterator, Mapping, Sized
+import sys
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -19,13 +20,29 @@ import raftcluster
 from raftcluster.assembly import defaults
 from raftcluster.cli import entry, output
 from raftcluster.cli.app import app_option, load_app
-from raftcluster.cli.common import Address, Duration, PlainCommand, Size, VariableOption, data_directory
+from raftcluster.cli.common import (
+    Address,
+    Duration,
+    PlainCommand,
+    Size,
+    VariableOption,
+    data_directory,
+    print_error,
+    progress,
+    with_directory,
+)
 from raftcluster.cli.log_writer import logging_to_stderr
-from raftcluster.errors import Rejected
+from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.internal.system.standard_streams import fill_closed_streams
 from raftcluster.internal.system.variables import without_comment
+
+if TYPE_CHECKING:
+    from raftcluster.assembly.service import DedicatedService
+    from raftcluster.assembly.supervisor import ServeSupervisor
+
+log = logging.getLogger("raftcluster.service")
 
 WEB = "127.0.0.1:9778"
 _LISTEN = "0.0.0.0:9777"
@@ -263,86 +280,73 @@ def serve(
     """
     wants_firewall = _wants_firewall(firewall, no_firewall)
     click.get_current_context().with_resource(logging_to_stderr(log_level))
-    variables = dict(os.environ)  # `Service` removes the one with systemd's socket.
-    if app is not None:
-        _start_over_with_hash_seed(variables)
-    log = logging.getLogger("raftcluster.service")
-    settings |= prepare_process(data_directory(), app)
-    _report_mistaken_variables(settings, log)
+    directory = data_directory()
+    fill_closed_streams()
+    refuse_foreign_links(directory)
     founding = {"mail": not no_mail, "firewall": wants_firewall is not False}
     if standalone:
         settings["standalone"] = _standalone(settings, listen, advertise, **founding)
     else:
-        settings["roster"] = _roster(settings, listen, **founding)
+        settings |= {"roster": _roster(settings, listen, **founding), "listen": listen, "advertise": advertise}
     if no_mail and settings.get("roster") is None:
-        raftcluster.existing_node(data_directory(), mail=False)  # --no-mail cannot remove mail from a cluster.
+        raftcluster.existing_node(directory, mail=False)  # --no-mail cannot remove mail from a cluster.
     if settings["workers"] is None:  # `Service` has the default, and would take None for "no socket".
         del settings["workers"]
-    address = None if policy == "none" else policy
-    from raftcluster.assembly.service import DedicatedService  # Not earlier, since the process may start over.
-
-    service = DedicatedService(
-        data_directory(), may_restart=True, notify=True, policy=address, nameservers=nameservers or None, **settings
-    )
-    # Until here, the handlers from `entry` exit at once, so nothing above may need an orderly stop.
-    signals: list[int] = []
-
-    def stop(number: int, _: object) -> None:
-        signals.append(number)
-        service.stop()
-
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, stop)
-    signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
-    if not service.form():
+    settings |= {"policy": None if policy == "none" else policy, "nameservers": nameservers or None}
+    settings |= {"firewall": wants_firewall, "may_restart": True, "notify": True}
+    if app is not None and _needs_child(app):
+        _supervise(directory, app, settings)
         return
-    if app is not None:  # A host that has just founded or joined its cluster had no seed before.
-        _start_over_with_hash_seed(variables, signals)
-    if wants_firewall is not None:
-        raftcluster.set_firewall(data_directory(), wants_firewall, progress=log.warning)
-    if (listen or advertise) and not standalone:  # This comes second, because the new address may need the firewall.
-        raftcluster.readdress(data_directory(), listen, advertise, check=True)
+    settings |= prepare_process(directory, app, is_serve=True)
+    from raftcluster.assembly.service import DedicatedService  # A supervisor loads no node.
+
+    service = DedicatedService(directory, **settings)
+    _handle_signals(service.stop)
+    if service.form():
+        _run(service)
+
+
+def _needs_child(app: str) -> bool:
+    """Return whether the application needs a process with another hash seed, and can be loaded there."""
+    has_seed = hash_seed.of_operator() is not None and not sys.flags.ignore_environment
+    return not has_seed and entry.runs_only_serve and not app.startswith("__main__:")
+
+
+def _supervise(directory: Path, app: str, settings: Mapping[str, Any]) -> None:
+    """Run the node in a child process, and end as the node does."""
+    from raftcluster.assembly.supervisor import ServeSupervisor
+
+    supervisor = ServeSupervisor(directory, app=app, **settings)
+    _handle_signals(supervisor.stop)
+    try:
+        _run(supervisor)
+    except RaftclusterError as error:  # The child has recorded it, with details that do not reach this process.
+        if code := supervisor.exit_code(error):
+            for note in getattr(error, "__notes__", ()):
+                progress(note)
+            error.remedy = with_directory(error.remedy)
+            print_error(error)
+        click.get_current_context().exit(code)
+
+
+def _handle_signals(stop: Callable[[], None]) -> None:
+    """Replace the handlers from `entry`, which exit at once. Nothing before this may need an orderly stop."""
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: stop())
+    signal.signal(signal.SIGHUP, lambda *_: log.info("SIGHUP is ignored: changes take effect without a reload"))
+
+
+def _run(service: DedicatedService | ServeSupervisor) -> None:
     with service:
         if line := service.postfix_line:
             output.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
         service.wait()
-    if (listeners := service.next_process) is not None:  # It has joined a cluster with another seed.
-        _start_over_with_hash_seed(variables | listeners, signals)
 
 
-def _start_over_with_hash_seed(variables: Mapping[str, str], signals: Sized = ()) -> None:
-    """Replace this process by one with the cluster's hash seed, unless it has that seed or cannot get it.
-
-    `variables` is the environment with which it was started, and `signals` are the stop signals that have arrived.
-    """
-    if not entry.may_start_over or (record := _missing_hash_seed(data_directory())) is None:
-        return
-    # The new process unblocks them once it has handlers, so no stop is lost.
-    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
-    if signals:
-        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
-        return
-    click.get_current_context().close()  # This writes the queued log records.
-    hash_seed.start_over(record, variables)
-
-
-def _missing_hash_seed(directory: Path) -> bytes | None:
-    """Return the record of the hash seed with which this process should start over, or None if it should go on."""
-    hash_seed.note_start(directory)
-    record = hash_seed.read(directory)
-    if not hash_seed.is_open():
-        return record if record is not None and hash_seed.is_outdated(record) else None
-    if record is not None:
-        return record
-    from raftcluster.lifecycle.seed_exchange import obtain  # Slow, and needed only at the first start.
-
-    return obtain(directory)
-
-
-def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:
+def prepare_process(directory: Path, app: str | None, *, is_serve: bool) -> dict[str, Any]:
     """Prepare a process that runs nothing but the node in `directory`, and return `app` as arguments of `Service`.
 
-    Logging must be configured already.
+    Logging must be configured already. With `is_serve`, the node reports mistakes in the variables of that command.
     """
     fill_closed_streams()  # The application's modules may open files.
     if not logging.root.isEnabledFor(logging.DEBUG):
@@ -350,8 +354,15 @@ def prepare_process(directory: Path, app: str | None) -> dict[str, Any]:
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     refuse_foreign_links(directory)
-    # Unlike other commands, `serve` does not fall back to the service's settings file.
-    return {} if app is None else load_app(app)
+    settings = {}
+    if app is not None:  # Unlike other commands, `serve` does not fall back to the service's settings file.
+        from raftcluster.lifecycle.app_module import load_sources_like_pyc
+
+        load_sources_like_pyc()
+        settings = load_app(app)
+    if is_serve:
+        _report_mistaken_variables(settings)
+    return settings
 
 
 def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:
@@ -370,7 +381,7 @@ def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:
     return None
 
 
-def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) -> None:
+def _report_mistaken_variables(settings: dict[str, Any]) -> None:
     """Log any mistakes in the environment variables, and add an extension to `settings` to raise them as an alarm."""
     # Imported late: extensions load parts of a node, which would slow down the other commands.
     from raftcluster.cli.variables import VariablesAlarm, find_mistakes

@@ -1,4 +1,4 @@
-"""`serve` for the child process of a `ServiceProcess`, which gets its settings from its parent instead of options."""
+"""`serve` for the child process of a supervisor, which gets its settings from its parent instead of options."""
 
 from __future__ import annotations
 

@@ -4,14 +4,14 @@
 2. While the node is ending or restarting, its servers postpone the requests that it cannot decide, instead of failing
    them. They do so for at most `limits.RESTART_SECONDS`.
 3. A server with open connections outlives its node, until the servers of the next node have taken over.
-4. While the service starts over in a new process, the sticky bit of its socket files tells new clients to wait.
+4. That also holds if the next node runs in a new process. The former process passes its listeners over a Unix socket,
+   and exits when the new one closes that socket.
 """
 
 from __future__ import annotations
 
 import json
-import os
-import stat
+import socket
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
@@ -22,11 +22,11 @@ from raftcluster.internal import limits
 from raftcluster.internal.system import forks
 from raftcluster.transport.sockets import Socket
 
-_VARIABLE: Final = "_RAFTCLUSTER_LISTENERS"
-"""The environment variable in which a process that starts over names the descriptors of its listeners."""
 _FAREWELL_SECONDS: Final = 1.0
 """How long `close` waits for the former servers to send their last answers."""
 _POLL_SECONDS: Final = 0.01
+_MAX_LISTENERS: Final = 253
+"""The kernel's limit on the descriptors in one message."""
 
 _current: Final[ContextVar[Handover | None]] = ContextVar("raftcluster.handover", default=None)
 
@@ -47,7 +47,9 @@ class Handover:
     Until `enable` is called, it keeps and postpones nothing.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, predecessor: Socket | None = None) -> None:
+        """Create the handover. `predecessor` is connected to the process that this one replaces, if any."""
+        self._predecessor = predecessor
         self.is_restarting = False
         """True from the decision to stop the node until the servers of the next one answer."""
         self.is_node_ending: Callable[[], bool] = lambda: False
@@ -71,13 +73,18 @@ class Handover:
         return _current.set(self)
 
     def enable(self) -> None:
-        """Start keeping listeners. If this process has started over, take those that it had, and finish its restart."""
+        """Start keeping listeners. If this process replaces another, take its listeners, and finish its restart."""
         self._is_enabled = True
-        for address, descriptors in json.loads(os.environ.pop(_VARIABLE, "{}")).items():
-            self.keep(address, inherited := [Socket(fileno=each) for each in descriptors])
-            for each in inherited:
-                each.close()
-            self.begin_restart()
+        if self._predecessor is None:
+            return
+        with self._predecessor:
+            message, descriptors, _, _ = socket.recv_fds(self._predecessor, limits.MIB, _MAX_LISTENERS)
+            for address, descriptor in zip(json.loads(message), descriptors, strict=True):
+                with Socket(fileno=descriptor) as inherited:
+                    self._listeners.setdefault(address, []).append(_duplicate(inherited))
+            if self._listeners:
+                self.begin_restart()
+                self.keep_waiting(self._predecessor)
 
     # ---- For the servers
 
@@ -149,8 +156,10 @@ class Handover:
 
     def end_restart(self) -> None:
         """Note that the servers of the new node answer."""
-        self._retire_servers()
-        self._mark_socket_files(is_starting_over=False)
+        for server in self._former_servers:
+            server.retire()
+        self.is_restarting = False
+        self._postponing_since = None
 
     def close_idle_servers(self) -> bool:
         """Close the former servers that have finished their work. Return True if none is left."""
@@ -159,15 +168,16 @@ class Handover:
             server.close()
         return not self._former_servers
 
-    def pass_to_next_process(self) -> dict[str, str]:
-        """Close the former servers, and return the variables with which the listeners survive an `exec`."""
-        self._mark_socket_files(is_starting_over=True)
+    def pass_on(self, successor: Socket, start_successor: Callable[[], object]) -> None:
+        """Send the listeners to a new process, and let the former servers hold the clients until it answers."""
+        kept = [(address, each) for address, listeners in self._listeners.items() for each in listeners]
+        addresses = json.dumps([address for address, _ in kept]).encode()
+        with suppress(ConnectionError):  # The new process has failed, or is no longer wanted.
+            socket.send_fds(successor, [addresses], [each.fileno() for _, each in kept])
+            start_successor()
+            if kept:
+                successor.recv(1)
         self._close_servers()
-        for listeners in self._listeners.values():
-            for each in listeners:
-                each.set_inheritable(True)
-        descriptors = {address: [each.fileno() for each in kept] for address, kept in self._listeners.items()}
-        return {_VARIABLE: json.dumps(descriptors)}
 
     def close(self) -> None:
         """Stop keeping anything, because there will be no further node."""
@@ -179,33 +189,13 @@ class Handover:
         while self._cleanups:
             self._cleanups.popitem()[1]()
 
-    def _mark_socket_files(self, *, is_starting_over: bool) -> None:
-        for path in filter(os.path.isabs, self._listeners):
-            with suppress(OSError):  # The file was deleted, and its server recreates it.
-                mode = os.lstat(path).st_mode
-                if stat.S_ISSOCK(mode) and bool(mode & stat.S_ISVTX) != is_starting_over:
-                    os.chmod(path, stat.S_IMODE(mode) ^ stat.S_ISVTX)
-
-    def _retire_servers(self) -> None:
-        for server in self._former_servers:
-            server.retire()
-        self.is_restarting = False
-        self._postponing_since = None
-
     def _close_servers(self) -> None:
-        self._retire_servers()
+        self.end_restart()
         end = time.monotonic() + _FAREWELL_SECONDS
         while not self.close_idle_servers() and time.monotonic() < end:
             time.sleep(_POLL_SECONDS)
         while self._former_servers:
             self._former_servers.pop().close()
-
-
-def hide_inherited_listeners() -> None:
-    """In a process that has started over, keep its children from inheriting the listeners, too."""
-    for descriptors in json.loads(os.environ.get(_VARIABLE, "{}")).values():
-        for each in descriptors:
-            os.set_inheritable(each, False)
 
 
 def _duplicate(original: Socket) -> Socket:

@@ -69,6 +69,7 @@ class CommandLineClient(Client):
 
     def keep_timeouts(self) -> None:
         """Let calls time out as usual, even while the service restarts its node."""
+        assert isinstance(self._client, ControlClient)
         self._client.restart_seconds = 0.0
 
     def config_pages(self) -> ConfigPages:

@@ -1,4 +1,4 @@
-"""What a `ServiceProcess` and its child say to each other. Each message is one line of JSON: [kind, value].
+"""What a `supervisor` and its child say to each other. Each message is one line of JSON: [kind, value].
 
     parent, to the child's standard input
         start     the directory, the application, the arguments of `Service`, and the levels of the loggers
@@ -7,7 +7,8 @@
     child, to a pipe of its own
         log       a log record
         notify    a state for systemd, which accepts one only from the program's own process
-        started   the node answers; the value is the line for Postfix. A child that starts over says it again
+        started   the node answers; the value is the line for Postfix
+        again     the node has to go on in a new process; after this, only the child's log records count
         ended     `Service.wait` is over: its error or None, and the `end_reason`
         closed    the last word: the error of the start or of closing or None, and the `end_reason`
 

@@ -48,6 +48,7 @@ class NodeRunner(NamedTuple):
     node: Callable[[], NodeBackend]
     start_node: Callable[[], None]
     stop_node: Callable[[], None]
+    needs_new_process: Callable[[], bool]
     end_wait: Callable[[], None]
 
 
@@ -72,15 +73,12 @@ class Restarter:
         """False once the service has ended."""
         self.failure: Exception | None = None
         """The error that has prevented a restart."""
-        self.next_process: dict[str, str] | None = None
-        """If the node has to go on in a new process, the environment variables which that process needs."""
         self._service = service
         # None only wakes the thread.
         self._steps: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         self._is_closing = False
         self._has_finished = False
         """Unlike `not is_running`, it is False during the start, when the first calls already arrive."""
-        self._needs_new_process = False
         self._is_being_removed = False
         self._check_port_at = 0.0
 
@@ -100,9 +98,7 @@ class Restarter:
             self.is_running = True
             self._thread = run_on_thread("raftcluster-restarts", self._run)
         except BaseException:
-            self.is_running = False
-            self._has_finished = True
-            self.handover.close()
+            self._finish()
             raise
 
     def follow(self, node: NodeBackend) -> None:
@@ -121,7 +117,8 @@ class Restarter:
         def is_ending() -> bool:
             is_removed = self._is_being_removed or isinstance(node.api.failure, Removed)
             is_leaving = applier.is_dismantled or node.is_leaving()
-            return is_leaving or (is_removed and self.handover.survives_removal)
+            has_other_seed = hash_seed.is_outdated(replication.seed.record)
+            return is_leaving or has_other_seed or (is_removed and self.handover.survives_removal)
 
         replication.runtime.on_apply("cluster", on_members_changed)
         replication.runtime.on_end(partial(self._steps.put, None))
@@ -163,14 +160,11 @@ class Restarter:
         finally:
             try:
                 self.directory.prepare()
-                # A process takes its hash seed when it starts, and the cluster that it has joined has another.
-                seed = hash_seed.read(self.directory.path)
-                self._needs_new_process = seed is not None and hash_seed.is_outdated(seed)
-                if not self._needs_new_process:
-                    self._start_node()
+                self._start_node()
             except Exception as error:
                 self.failure = error
-                raise
+                if not self._service.needs_new_process():
+                    raise
 
     def keep_port_open(self) -> None:
         """Leave the port open for now, as when an invitation is about to be made."""
@@ -217,7 +211,7 @@ class Restarter:
             self._finish()
 
     def _is_over(self) -> bool:
-        if self._is_closing or self._needs_new_process or self.failure is not None:
+        if self._is_closing or self.failure is not None:
             return True
         return (self.node.api.closed or self.node.api.failure is not None) and not self._has_lost_cluster()
 
@@ -236,17 +230,16 @@ class Restarter:
                     done.set_exception(error)
 
     def _finish(self) -> None:
+        is_passing_on = self._service.needs_new_process()
         try:
-            if self.failure is not None:
-                note_failure(self.directory.path, self.failure)
-            if self._needs_new_process and not self._is_closing:
-                self.next_process = self.handover.pass_to_next_process()
-            else:
+            if not is_passing_on:
+                if self.failure is not None:
+                    note_failure(self.directory.path, self.failure)
                 self.handover.close()
         finally:
             self.is_running = False
             self._has_finished = True
-        if self.next_process is not None:
+        if is_passing_on:
             self._service.end_wait()
 
     def _close_unused_port(self) -> None:

@@ -6,7 +6,9 @@ __lazy_modules__ = [
     "raftcluster.assembly.cluster_steps",
     "raftcluster.assembly.operations",
     "raftcluster.assembly.restarts",
+    "raftcluster.lifecycle.firewall_choice",
     "raftcluster.lifecycle.forming.mark",
+    "raftcluster.lifecycle.readdress",
     "raftcluster.lifecycle.standalone",
 ]
 
@@ -29,12 +31,16 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.app import expands_app
+from raftcluster.lifecycle.firewall_choice import set_firewall
 from raftcluster.lifecycle.forming.mark import MarkAlarm
+from raftcluster.lifecycle.readdress import readdress
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.node.backend import NodeBackend
 from raftcluster.server.service import CoreService
 from raftcluster.server.stoppable import EndReason
 from raftcluster.transport.handover import Handover
+from raftcluster.transport.ports import Address
+from raftcluster.transport.sockets import Socket
 
 if TYPE_CHECKING:
     from raftcluster.mail.policy.extension import PolicyExtension
@@ -163,6 +169,7 @@ class Service(CoreService[Node]):
         self._directory = HostDirectory(self._path.absolute(), standalone, product, **settings)
         self._may_restart = standalone is not None
         self._restarter: Restarter | None = None
+        self._predecessor: Socket | None = None
 
     def form(self) -> bool:
         """With a `roster` and an empty directory, wait until this host has founded or joined the cluster.
@@ -186,8 +193,10 @@ class Service(CoreService[Node]):
         if not self._may_restart:
             self._start_node()
             return
-        self._handover = Handover()
-        runner = NodeRunner(self._handover, lambda: self._backend, self._start_node, self._stop_node, self.stop)
+        self._handover = Handover(self._predecessor)
+        runner = NodeRunner(
+            self._handover, lambda: self._backend, self._start_node, self._stop_node, self._needs_new_process, self.stop
+        )
         self._restarter = Restarter(runner, self._directory)
         self._steps = ClusterSteps(self._restarter)
         self._restarter.start()
@@ -238,27 +247,34 @@ class Service(CoreService[Node]):
 
 
 class DedicatedService(Service):
-    """The service of a process that runs nothing else: `raftcluster serve`, or the child of a `ServiceProcess`."""
+    """The service of a process that runs nothing else: `raftcluster serve`, or the child of a supervisor."""
 
-    def __init__(self, path: Path, *, may_restart: bool = False, **arguments: Any) -> None:
-        """Create the service. With `may_restart`, it can change its cluster even without `standalone`."""
+    def __init__(
+        self,
+        path: Path,
+        *,
+        may_restart: bool = False,
+        firewall: bool | None = None,
+        listen: Address | None = None,
+        advertise: Address | None = None,
+        **arguments: Any,
+    ) -> None:
+        """Create the service. With `may_restart`, it can change its cluster even without `standalone`.
+
+        `firewall`, `listen` and `advertise` replace the node's stored settings, unless they are None.
+        """
         super().__init__(path, dedicated=True, **arguments)
         self._may_restart |= may_restart
+        self._firewall = firewall
+        self._listen = listen
+        self._advertise = advertise
 
-    @property
-    def has_ended(self) -> bool:
-        """True once the node has ended by itself, and no other one follows."""
-        return self._own_end() is not None
-
-    @property
-    def next_process(self) -> dict[str, str] | None:
-        """The variables to add, if the process has to start over with its new cluster's hash seed."""
-        return self._restarter.next_process if self._restarter else None
-
-    def wait_for_teardown(self) -> None:
-        """If the node is removing its data, wait until it has finished."""
-        if (teardown := self._backend.teardown_thread()) is not None:
-            teardown.join()
+    def _run_node(self, running: ExitStack) -> None:
+        if self._firewall is not None:
+            set_firewall(self._path, self._firewall, progress=get_logger("raftcluster.service").warning)
+        if self._listen or self._advertise:  # This comes second, because the new address may need the firewall.
+            readdress(self._path, self._listen, self._advertise, check=True)
+        super()._run_node(running)
 
 
 def _warn_about_mail_mismatch(backend: NodeBackend) -> None:

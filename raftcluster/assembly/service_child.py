@@ -1,33 +1,32 @@
-"""The child process of a `ServiceProcess`: runs a `Service` for as long as the parent wants it and exists."""
+"""The child process of a `supervisor`: runs a `Service` for as long as the parent wants it and exists."""
 
 from __future__ import annotations
 
 import fcntl
-import json
 import logging
 import os
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftcluster.assembly import process_protocol, service_process, watchdog
-from raftcluster.assembly.service import DedicatedService, Service
-from raftcluster.errors import Unavailable
+from raftcluster.assembly.service import DedicatedService
 from raftcluster.internal.concurrency.threads import log_error, run_on_thread
 from raftcluster.internal.reporting import log_relay
 from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.reporting.loggers import QueuedHandler, get_logger
 from raftcluster.internal.system import forks, hash_seed
 from raftcluster.internal.system.launcher import lock_holder
-from raftcluster.lifecycle import seed_exchange
 from raftcluster.lifecycle.last_failure import noting_failure
-from raftcluster.server.supervisor import Supervisor
-from raftcluster.transport import handover, interpreter
+from raftcluster.server.service_manager import ServiceManager
+from raftcluster.transport import interpreter
+from raftcluster.transport.sockets import Socket
 
 log = get_logger("raftcluster.service")
 
@@ -37,20 +36,20 @@ _PREDECESSOR_SECONDS: Final = ENDING_SECONDS + 10
 """How long a start waits for the node of a killed program, whose watchdog may be late on a busy host."""
 _LOCK_LOOK_SECONDS: Final = 0.05
 _STANDARD_INPUT: Final = 0
-_START: Final = "_RAFTCLUSTER_START"
-"""The variable in which a child that starts over passes on the parent's first message. That has no roster then."""
-
-Prepare = Callable[[Path, str | None], dict[str, Any]]
-"""Prepares the process for the node in a directory, and returns the application as arguments of `Service`."""
+_PARENT_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 
-class _Parent(Supervisor):
+class Prepare(Protocol):
+    """Prepares the process for the node in a directory, and returns the application as arguments of `Service`."""
+
+    def __call__(self, directory: Path, app: str | None, *, is_serve: bool) -> dict[str, Any]: ...
+
+
+class _Parent(ServiceManager):
     """The program that has started this process, which also passes notifications on to systemd. Thread-safe."""
 
     def __init__(self, reports: int) -> None:
         super().__init__(is_enabled=False)
-        os.set_inheritable(reports, False)
-        forks.release(reports)
         self._reports = reports
         self._sending = threading.Lock()
         self.is_gone = False
@@ -80,12 +79,32 @@ class _ParentHandler(logging.Handler):
         return self._parent.send("log", log_relay.describe_record(record)) or bool(self._fallback.handle(record))
 
 
-class _RelayingService(DedicatedService):
-    """A `Service` that notifies systemd through the parent."""
+class _SupervisedService(DedicatedService):
+    """A `Service` that notifies systemd through the parent, and can be replaced by one in a new process."""
 
-    def __init__(self, path: Path, parent: _Parent, arguments: dict[str, Any]) -> None:
+    def __init__(self, path: Path, parent: _Parent, predecessor: Socket | None, arguments: dict[str, Any]) -> None:
         super().__init__(path, **arguments)
-        self._supervisor = parent
+        self._service_manager = self._parent = parent
+        self._predecessor = predecessor
+
+    @property
+    def has_ended(self) -> bool:
+        """True once the node has ended by itself, and no other one follows in this process."""
+        return self._own_end() is not None
+
+    @property
+    def is_outdated(self) -> bool:
+        """True if the node has to go on in a new process."""
+        return self._needs_new_process()
+
+    def pass_on(self, successor: Socket) -> None:
+        """After the `with` block, ask the parent for a new process, and hold the clients until that answers."""
+        self._handover.pass_on(successor, partial(self._parent.send, "again"))
+
+    def wait_for_teardown(self) -> None:
+        """If the node is removing its data, wait until it has finished."""
+        if (teardown := self._backend.teardown_thread()) is not None:
+            teardown.join()
 
 
 class ServiceChild:
@@ -94,100 +113,72 @@ class ServiceChild:
     def __init__(self, prepare: Prepare, fallback_log: logging.Handler) -> None:
         """Connect to the parent. `fallback_log` gets the records that are logged after the parent's end."""
         service_process.is_child = True
-        handover.hide_inherited_listeners()
+        reports, successor, *predecessor = descriptors = [*map(int, sys.argv[1:-1])]
+        for each in descriptors:
+            os.set_inheritable(each, False)
+            os.set_blocking(each, True)  # The parent may run under gevent.
+            forks.release(each)
         self._prepare = prepare
-        self._parent = _Parent(int(sys.argv[1]))
+        self._parent = _Parent(reports)
+        self._successor = Socket(fileno=successor)
+        self._predecessor = Socket(fileno=predecessor[0]) if predecessor else None
         self._orders = open(_STANDARD_INPUT, "rb", buffering=0, closefd=False)  # noqa: SIM115
-        self._service: DedicatedService | None = None
+        self._service: _SupervisedService | None = None
+        self._is_serve = False
         self._has_started = False
         self._is_stopped = False
-        self._start: dict[str, Any] | None = json.loads(os.environ.pop(_START, "null"))
-        self._has_started_over = self._start is not None
         self._closing = threading.Event()
         logging.root.addHandler(QueuedHandler(_ParentHandler(self._parent, fallback_log)))
 
     def run(self) -> None:
         """Run the node, and report its start and its end to the parent."""
-        _leave_signals_to_parent()
-        with _watched(), process_queue().running():
+        self._leave_signals_to_parent()
+        with _watched(), process_queue().running(), self._successor, self._predecessor or nullcontext():
             run_on_thread("raftcluster-parent", self._end_with_parent).add_done_callback(log_error)
             error = None
             try:
                 self._serve()
             except Exception as failure:  # noqa: BLE001 - The parent raises it.
                 error = failure
-                if self._has_started_over and not self._has_started:  # For the parent, the service had been running.
-                    self._report("ended", error)
-                    error = None
-            variables = None if error is not None else self._next_process()
-            if variables is None:
-                self._report("closed", error)
-        if variables is not None:
-            self._start_over(variables)
-
-    def _next_process(self) -> dict[str, str] | None:
-        """Return the variables with which this process has to start over, or None if it should exit."""
-        if self._service is None or self._closing.is_set():
-            return None
-        return self._service.next_process
-
-    def _start_over(self, variables: dict[str, str]) -> None:
-        """Go on with the hash seed of the cluster that the node has joined. The pid and the pipes stay."""
-        assert self._start is not None
-        seed = hash_seed.read(self._start["directory"])
-        assert seed is not None
-        signal.alarm(0)
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # The new process has no handlers at first.
-        os.set_inheritable(int(sys.argv[1]), True)
-        hash_seed.start_over(seed, {**os.environ, **variables, _START: json.dumps(self._start)})
+            if self._service is not None and self._service.is_outdated:
+                self._service.pass_on(self._successor)
+                error = None
+            self._report("closed", error)
 
     def _serve(self) -> None:
-        if self._start is None:
-            if not (line := self._orders.readline()):
-                return
-            _, self._start = process_protocol.parse(line)
-        start: dict[str, Any] = self._start or {}
+        if not (line := self._orders.readline()):
+            return
+        _, start = process_protocol.parse(line)
+        self._is_serve = start["is_serve"]
         log_relay.set_levels(start["levels"])
         run_on_thread("raftcluster-orders", self._follow_orders).add_done_callback(log_error)
         path = Path(start["directory"])
-        hash_seed.note_start(path)
         with noting_failure(path):
-            arguments = self._prepare(path, start["app"]) | process_protocol.revive_arguments(start["arguments"])
-            self._service = service = _RelayingService(path, self._parent, arguments)
-        self._wait_for_directory(path)
-        if self._is_stopped:  # The order came before there was a service.
-            service.stop()
-        if not self._has_started_over and self._needs_other_seed(service, path, has_none=start["needs_seed"]):
-            self._parent.send("again")
-            return
+            if start["follows_seed"]:
+                hash_seed.follow_cluster()
+            arguments = self._prepare(path, start["app"], is_serve=self._is_serve)
+            arguments |= process_protocol.revive_arguments(start["arguments"])
+            self._service = service = _SupervisedService(path, self._parent, self._predecessor, arguments)
+            self._wait_for_directory(path)
+            if self._is_stopped:  # The order came before there was a service.
+                service.stop()
+            if not service.form():
+                return
         with service:
             self._has_started = True
             self._parent.send("started", service.postfix_line)
+            error = None
             try:
                 while not self._closing.is_set() and not service.has_ended:
                     service.wait()
-                if self._next_process() is not None:
-                    return
                 service.wait(0)  # It raises the node's failure.
                 # A teardown may take long, and must not use up the time that the parent allows for closing.
                 service.wait_for_teardown()
-            except Exception as error:  # noqa: BLE001 - The parent raises it.
+            except Exception as failure:  # noqa: BLE001 - The parent raises it.
+                error = failure
+            if not service.is_outdated:
                 self._report("ended", error)
-            else:
-                self._report("ended", None)
-            self._closing.wait()  # Whatever has ended the wait, a service answers until its `with` block is left.
-
-    def _needs_other_seed(self, service: Service, path: Path, *, has_none: bool) -> bool:
-        """Form the cluster, and return True if the parent should start another child, with the directory's seed."""
-        with noting_failure(path):
-            if not service.form():
-                raise Unavailable("stopped before the cluster was formed", subject=str(path))
-        if self._is_stopped:
-            return False
-        seed = hash_seed.read(path)
-        if has_none:
-            return bool(seed or seed_exchange.obtain(path))
-        return seed is not None and hash_seed.is_outdated(seed)  # An interrupted join has just been completed.
+                self._closing.wait()  # Whatever has ended the wait, a service answers until its `with` block is left.
 
     def _report(self, kind: process_protocol.Kind, error: Exception | None) -> None:
         report = {"error": process_protocol.describe_error(error), "reason": self._service and self._service.end_reason}
@@ -213,6 +204,9 @@ class ServiceChild:
             self._closing.set()
         if self._service is not None:
             self._service.stop()
+        elif self._is_serve:  # Importing the application may take long, and there is nothing to close yet.
+            self._report("closed", None)
+            os._exit(0)
 
     def _end_with_parent(self) -> None:
         fcntl.lockf(_STANDARD_INPUT, fcntl.LOCK_SH)
@@ -225,6 +219,28 @@ class ServiceChild:
             # recovers from an exit at any point.
             process_queue().flush()
             os._exit(0)
+
+    def _leave_signals_to_parent(self) -> None:
+        """Keep running on the signals with which a program is stopped, or told to reload.
+
+        A service manager may send them to all processes of the program, which needs its node until it has finished its
+        own work. `serve` has no work of its own, so it gets them from here, too. A handler is used, because the node's
+        own children would inherit SIG_IGN.
+        """
+        parent = os.getppid()
+
+        def on_signal(number: int, _: object) -> None:
+            if self._is_serve and os.getppid() == parent:
+                os.kill(parent, number)
+            else:
+                log.info("%s is ignored: the node stops with its program", signal.Signals(number).name)
+
+        for number in _PARENT_SIGNALS:
+            signal.signal(number, on_signal)
+        # The program may ignore these, which survives `exec`. Without SIGCHLD, every command would seem to succeed.
+        for number in (signal.SIGALRM, signal.SIGCHLD):
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
 
 
 @contextmanager
@@ -242,21 +258,3 @@ def _watched() -> Iterator[None]:
         with suppress(ProcessLookupError, ChildProcessError):
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)
-
-
-def _leave_signals_to_parent() -> None:
-    """Keep running on the signals with which a program is stopped, or told to reload.
-
-    A service manager may send them to all processes of the program, which needs its node until it has finished its own
-    work. A handler is used, because the node's own children would inherit SIG_IGN.
-    """
-
-    def note(number: int, _: object) -> None:
-        log.info("%s is ignored: the node stops with its program", signal.Signals(number).name)
-
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-        signal.signal(number, note)
-    # The program may ignore these, which survives `exec`. Without SIGCHLD, every command would seem to succeed.
-    for number in (signal.SIGALRM, signal.SIGCHLD):
-        signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())

@@ -1,34 +1,21 @@
-"""`ServiceProcess`: a `Service` in a child process, so that the program's own threads cannot delay the node.
-
-`node_process` starts and follows the child, `service_child` runs in it, and `process_protocol` is what they exchange.
-"""
+"""`ServiceProcess`: a `Service` in a child process, so that the program's own threads cannot delay the node."""
 
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self, TypedDict, Unpack
+from typing import TYPE_CHECKING, Self, TypedDict, Unpack
 
-from raftcluster.assembly import process_protocol
-from raftcluster.assembly.node_process import NodeProcess
+from raftcluster.assembly.supervisor import Supervisor
 from raftcluster.assembly.worker import Worker
 from raftcluster.calls.socket_path import WORKERS
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
-from raftcluster.internal.reporting import log_relay
-from raftcluster.internal.reporting.log_queue import process_queue
-from raftcluster.internal.system import hash_seed
-from raftcluster.server.stoppable import EndReason, Stoppable
-from raftcluster.server.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from raftcluster.consensus.ports import Bounds, Timing
     from raftcluster.lifecycle.forming.roster import Roster
     from raftcluster.lifecycle.standalone import Standalone
-
-_STOP_LOOK_SECONDS: Final = 0.05
 
 is_child = False
 """True in the child process, where importing the application must not start yet another child."""
@@ -62,7 +49,7 @@ class ProcessSettings(TypedDict, total=False):
     quarantine_size: int
 
 
-class ServiceProcess(Stoppable):
+class ServiceProcess(Supervisor):
     """A `Service` that runs in a child process for the duration of a `with` block. Call its node through `worker`.
 
     Entering the block waits for the start as `Service` does, and raises the same errors. Leaving it closes the node,
@@ -104,7 +91,6 @@ class ServiceProcess(Stoppable):
         Raises:
             Rejected: An argument cannot be passed to another process.
         """
-        super().__init__()
         if unknown := settings.keys() - ProcessSettings.__optional_keys__:
             name = min(unknown)
             is_code = name in ("machines", "extensions")
@@ -113,14 +99,8 @@ class ServiceProcess(Stoppable):
         if app is not None and not _is_importable(app):
             remedy = 'write "MODULE:NAME", with the name under which another process can import the module'
             raise Rejected(f"the node's process cannot load app={app!r:.80}", subject="app", remedy=remedy)
-        self._path = os.fspath(path)
-        self._app = app
-        self._workers = os.path.join(self._path, WORKERS) if workers is None else workers
-        self._arguments = process_protocol.describe_arguments({**settings, "workers": self._workers})
-        self._supervisor = Supervisor(is_enabled=notify)
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._path!r}>"
+        self._workers = os.path.join(path, WORKERS) if workers is None else workers
+        super().__init__(path, app=app, notify=notify, workers=self._workers, **settings)
 
     def __enter__(self) -> Self:
         if is_child:
@@ -129,70 +109,17 @@ class ServiceProcess(Stoppable):
                 subject="app",
                 remedy='start it under `if __name__ == "__main__":`, or move the classes to a module of their own',
             )
-        self._renew_queue()
-        worker = Worker(self._workers)  # Like the child, it takes a relative path from the present working directory.
-        uses_seed = self._app is not None and hash_seed.is_open()
-        seed = hash_seed.read(self._path) if uses_seed else None
-        child = NodeProcess(self._path, self._supervisor, seed)
-        try:
-            self._wait_for_start(child, needs_seed=uses_seed and seed is None)
-            if child.has_obtained_seed:
-                child.release()
-                child = NodeProcess(self._path, self._supervisor, hash_seed.read(self._path))
-                self._wait_for_start(child, needs_seed=False)
-            with suppress(RaftclusterError):  # If the node has died already, `wait` reports that.
-                worker.about()  # The worker learns `on_unavailable`, in case the node dies before the first check.
-        except BaseException:
-            child.release()
-            child.join()
-            process_queue().flush()
-            raise
-        self._child = child
-        self.worker = worker
-        return self
+        # Like the child, the worker takes a relative path from the present working directory.
+        self._starting_worker = Worker(self._workers)
+        return super().__enter__()
 
-    def _wait_for_start(self, child: NodeProcess, *, needs_seed: bool) -> None:
-        start = {"directory": self._path, "app": self._app, "arguments": self._arguments, "needs_seed": needs_seed}
-        child.send("start", {**start, "levels": log_relay.verbose_levels()})
-        while self._stop.empty() and not child.start_is_over.wait(_STOP_LOOK_SECONDS):
-            pass
-        if not child.start_is_over.is_set():
-            child.stop_starting()
-        if not child.has_started and not child.has_obtained_seed:
-            assert child.failure is not None
-            raise child.failure
+    def _on_started(self) -> None:
+        with suppress(RaftclusterError):  # If the node has died already, `wait` reports that.
+            self._starting_worker.about()  # It learns `on_unavailable`, in case the node dies before the first check.
+        self.worker = self._starting_worker
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        # In a fork, the node belongs to the parent. At interpreter exit, the child closes the node by itself.
-        if os.getpid() != self._child.parent or sys.is_finalizing():
-            return
-        try:
-            self.worker.close()  # It delivers its mail log entries while the node still answers.
-            self._child.send("close")
-            self._child.join()
-        finally:
-            self._child.release()
-            self._was_stopped = False  # The child now says why it has ended, until the next start.
-        process_queue().flush()
-        if self._child.closing_error is not None:
-            raise self._child.closing_error
-
-    @property
-    def postfix_line(self) -> str | None:
-        """The main.cf restriction that makes Postfix use the policy server, or None if there is no policy server."""
-        return self._child.postfix_line if hasattr(self, "_child") else None
-
-    def _own_end(self) -> EndReason | None:
-        return self._child.end_reason if hasattr(self, "_child") else None
-
-    def _has_ended(self) -> bool:
-        if os.getpid() != self._child.parent:  # Under gevent, a thread that waits is a greenlet, and survives a fork.
-            return False
-        if self._child.has_ended and self._child.failure is not None:
-            raise self._child.failure
-        return self._child.has_ended
+    def _before_closing(self) -> None:
+        self.worker.close()  # It delivers its mail log entries while the node still answers.
 
 
 def _is_importable(app: object) -> bool:

@@ -1,4 +1,4 @@
-"""A small process that kills the child of a `ServiceProcess` if that outlives its program for too long.
+"""A small process that kills the child of a `supervisor` if that outlives its program for too long.
 
 The child cannot do this for itself, because any of its threads may hold the GIL forever. An alarm that the child keeps
 renewing would need no GIL, but it would also kill a node that is only slow, or was suspended, while its program lives.

@@ -32,9 +32,9 @@ def socket_at(path: str, name: str) -> str:
 
 
 def has_restart_mark(path: str) -> bool:
-    """Return True if the service that listens at `path` is starting over in a new process.
+    """Return True if a service of 3.0 listens at `path`, and is starting over in a new process.
 
-    Nothing can greet a client meanwhile, so `transport.handover` sets the sticky bit of the socket's file.
+    It cannot greet a client meanwhile, so it sets the sticky bit of the socket's file.
     """
     try:
         return bool(os.stat(path).st_mode & stat.S_ISVTX)

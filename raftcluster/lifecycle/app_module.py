@@ -7,14 +7,16 @@ imports from it only if no other user could have put code there.
 
 from __future__ import annotations
 
+import marshal  # noqa: TID251 - It only copies code that this process has just compiled.
 import os
 import stat
 import sys
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
-from types import ModuleType
-from typing import Final
+from types import CodeType, ModuleType
+from typing import Any, Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.system.file_status import is_dir, is_file
@@ -29,6 +31,21 @@ def import_app_module(place: str) -> ModuleType:
     if not all(word.isidentifier() for word in place.split(".")):
         raise _refusal(f"{place!r} is not the name of a module", "write it as for `import`, or give a file's path")
     return _import(place)
+
+
+def load_sources_like_pyc() -> None:
+    """Make modules that this process imports from source behave as they do from a .pyc file.
+
+    The compiler fills a set literal in the order written, and a .pyc file in sorted order, so the two iterate
+    differently. This affects all imports, so call it only in a process that runs nothing but a node.
+    """
+    compile_source = SourceFileLoader.source_to_code
+
+    def source_to_code(*arguments: Any, **named: Any) -> CodeType:
+        code: CodeType = marshal.loads(marshal.dumps(compile_source(*arguments, **named)))
+        return code
+
+    SourceFileLoader.source_to_code = source_to_code  # type: ignore[method-assign]
 
 
 def is_path(place: str) -> bool:

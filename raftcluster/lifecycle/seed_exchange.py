@@ -1,96 +1,70 @@
 """How the members come to have the same `hash_seed`, which must stay out of the Raft log.
 
-1. A host that joins gets the seed with its bundle.
-2. A node without a seed, as after an upgrade from 2.0, asks the other members before it runs the application. It draws
-   a seed only if none of them answers with one.
-3. Members tell each other their seeds in the hello, and keep the oldest. That settles the case in which two hosts have
-   drawn one without reaching each other.
+The founder draws the seed, and a host that joins gets it with its bundle. Members also show their seeds in the hello,
+and keep the oldest. A node whose process has another seed stops before it applies an entry, and `assembly.supervisor`
+gives it a new process.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
-from contextlib import closing, suppress
-from functools import partial
-from pathlib import Path
+from contextlib import suppress
+from hashlib import sha256
 from typing import Any, Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError
-from raftcluster.internal.concurrency.fan_out import ask_all
-from raftcluster.internal.reporting.loggers import get_queued_logger
+from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.system import hash_seed
-from raftcluster.internal.system.directory_owner import check_may_run_node
 from raftcluster.membership.trust.keystore import Keystore
-from raftcluster.storage.directory import DataDirectory
-from raftcluster.transport.connect import dial_any_cluster, dial_member
-from raftcluster.transport.handshake import HASH_SEED, STATUS
+from raftcluster.storage.directory import DataDirectory, has_run
+from raftcluster.transport.handshake import HASH_SEED
 from raftcluster.transport.mesh import Mesh
-from raftcluster.transport.ports import Peer
-from raftcluster.transport.trust import Trust
 
-ASKING_SECONDS: Final = 2.0
-"""How long the first start waits for members that do not answer."""
-RESTART_WARNING: Final = "this node orders sets differently from the other members: restart it"
-
-log = get_queued_logger("raftcluster.cluster")
-
-
-def obtain(path: Path) -> bytes | None:
-    """Give the stopped node in `path` a seed, and return its record.
-
-    Returns None if there is no node yet, or if it cannot be opened. Its start then reports why.
-    """
-    with suppress(RaftclusterError):
-        check_may_run_node(path)
-        with DataDirectory.open(path) as directory:
-            metadata = directory.read_node()
-            keystore = Keystore(directory, metadata["cluster_id"], metadata["node_id"])
-            peers = [each for each in keystore.trust().peers.values() if each.node_id != keystore.node_id]
-            answers = ask_all("raftcluster-seed", partial(_ask, keystore, metadata), peers, ASKING_SECONDS)
-            record = min(filter(hash_seed.is_record, answers.values()), default=hash_seed.new_record())
-            directory.write(hash_seed.FILE, record)
-            return record
-    return None
-
-
-def _ask(keystore: Keystore, metadata: Mapping[str, Any], peer: Peer) -> Value:
-    """Return the seed in a member's hello, or None."""
-    listening_host, _ = metadata["listen"]
-    with suppress(RaftclusterError, OSError):
-        # The application is not loaded yet, so our hello echoes the member's product and schemas.
-        with closing(dial_any_cluster(peer.address, listening_host)) as greeted:
-            about = {name: greeted.greeting[name] for name in ("product", "schema")}
-        stored = keystore.trust()
-        trust = Trust(keystore.identity(stored.presented), keystore.roots(stored.trusted), about)
-        trust.configure(stored.peers)
-        connection = dial_member(trust, peer.node_id, STATUS, lambda _: None, listening_host)
-        connection.stream.close()
-        return connection.hello.get(HASH_SEED)
-    return None
+_END_OF_TIME: Final = 256**hash_seed.TIME_BYTES - 1
 
 
 class SeedKeeper:
     """Shows a running node's seed to the members, and takes over an older one."""
 
-    def __init__(self, directory: DataDirectory, mesh: Mesh) -> None:
+    def __init__(self, directory: DataDirectory, metadata: Mapping[str, Any], keystore: Keystore, mesh: Mesh) -> None:
+        """Read the node's seed, or give it one. Raises the error of `check`."""
         self._directory = directory
         self._mesh = mesh
-        self.record = hash_seed.read(directory.path) or hash_seed.new_record()
-        mesh.describe({HASH_SEED: self.record})
-
-    def store(self) -> None:
-        """Store the seed, unless it is stored already."""
-        if hash_seed.read(self._directory.path) != self.record:
-            with suppress(RaftclusterError):  # The members still have it, and disk errors have their own alarm.
-                self._directory.write(hash_seed.FILE, self.record)
+        self._adopt(hash_seed.read(directory.path) or _first_record(directory, metadata, keystore))
 
     def on_hello(self, hello: Mapping[str, Value]) -> None:
-        """Take over the seed of a member that has linked, if it is older. Runs on the tick thread."""
+        """Take over the seed of a member that has linked, if it is older.
+
+        This runs on the tick thread before that member's first message, and an error stops the node.
+        """
         theirs = hello.get(HASH_SEED)
         if hash_seed.is_record(theirs) and theirs < self.record:
-            self.record = theirs
-            self._mesh.describe({HASH_SEED: theirs})
-            self.store()
-            if hash_seed.is_outdated(theirs):
-                log.warning(RESTART_WARNING)
+            self._adopt(theirs)
+
+    def check(self) -> None:
+        """Raise `Unavailable` if the node has to go on in a new process."""
+        if hash_seed.is_outdated(self.record):
+            text = "the node needs a new process, with the hash seed of its cluster"
+            raise Unavailable(text, subject=str(self._directory.path), remedy="if it does not restart, check its disk")
+
+    def _adopt(self, record: bytes) -> None:
+        if hash_seed.read(self._directory.path) != record:
+            with suppress(RaftclusterError):  # The members still have it, and disk errors have their own alarm.
+                self._directory.write(hash_seed.FILE, record)
+        self.record = record
+        self._mesh.describe({HASH_SEED: record})
+        self.check()
+
+
+def _first_record(directory: DataDirectory, metadata: Mapping[str, Any], keystore: Keystore) -> bytes:
+    """Return the record for a node that has none. Unless the node is alone, any seed that was drawn is older."""
+    if keystore.trust().peers.keys() <= {keystore.node_id}:
+        drawn_at, seed = time.time_ns(), hash_seed.draw()
+    elif has_run(directory):
+        # The data is from before 3.0. Any majority may start first, so each member must find the same seed by itself.
+        digest = sha256(f"hash seed {metadata['cluster_id']} {metadata['founder']}".encode()).digest()
+        drawn_at, seed = _END_OF_TIME - 1, digest[: hash_seed.SEED_BYTES]
+    else:  # The host has joined by files. It has nothing to apply before a member's hello.
+        drawn_at, seed = _END_OF_TIME, hash_seed.draw()
+    return drawn_at.to_bytes(hash_seed.TIME_BYTES) + seed

@@ -88,7 +88,7 @@ class Replication:
 
         self.runtime = Runtime(self.mesh, metadata["node_id"], metadata["name"])
         """Runs the tick thread, which drives the replica."""
-        self.seed = SeedKeeper(directory, self.mesh)
+        self.seed = SeedKeeper(directory, metadata, self.keystore, self.mesh)
         self.runtime.on_hello = self.seed.on_hello
         self._fetcher = SnapshotFetcher(
             self.mesh.open_stream, directory.path / SPOOL, storage.tables, self.runtime.post
@@ -126,7 +126,6 @@ class Replication:
     def start(self, dispatcher: Dispatcher) -> None:
         """Start the tick thread. The caller must have started the mesh, and stops the thread with `runtime.stop`."""
         machine_record.write(self._storage.directory, self._record)  # This must precede the first entry.
-        self.seed.store()
         # Tables that contain this node's own admission contain everything that the cluster had stored before it.
         has_data = self.replica.me in ClusterTables(self.replica.applier.tables("cluster")).members()
         self.runtime.start(self.replica, dispatcher, has_data=has_data)

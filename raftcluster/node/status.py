@@ -9,10 +9,8 @@ from raftcluster.config.api import Config
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.internal.system import hash_seed
 from raftcluster.internal.version import VERSION
 from raftcluster.lifecycle.machine_set import MachineSet
-from raftcluster.lifecycle.seed_exchange import RESTART_WARNING
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.reporting.two_hosts import two_hosts_note
 from raftcluster.membership.state.records import Member
@@ -84,8 +82,6 @@ class StatusReader:
         warnings = self._extensions.warnings()
         if names.get(self._runtime.id, self._runtime.name) != self._runtime.name:
             warnings.append(f"this node was renamed to {names[self._runtime.id]}: restart it")
-        if hash_seed.is_outdated(self._replication.seed.record):
-            warnings.append(RESTART_WARNING)
         arbiter_ids = arbiters(self._mesh, self._metadata)
         voters = sum(each.role == "voter" for each in members)
         for member in members:

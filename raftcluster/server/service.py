@@ -24,7 +24,7 @@ from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.offers import Right
 from raftcluster.internal.reporting.loggers import get_queued_logger
-from raftcluster.internal.system import malloc
+from raftcluster.internal.system import hash_seed, malloc
 from raftcluster.internal.system.directory_owner import check_may_run_node
 from raftcluster.internal.system.eager_imports import resolve_own_lazy_imports
 from raftcluster.internal.system.install_advice import extra_remedy
@@ -38,8 +38,8 @@ from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.call_server import CallServer
 from raftcluster.server.control_server import ControlServer, GroupServer, HostSteps, WaitingServer
 from raftcluster.server.open_files import raise_file_limit
+from raftcluster.server.service_manager import ServiceManager
 from raftcluster.server.stoppable import LOOK_SECONDS, EndReason, Stoppable
-from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.status import OptionalStatus
 from raftcluster.transport.handover import FormerServer, Handover
@@ -94,7 +94,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._product = product
         self._roster = roster
         self._join = join
-        self._supervisor = Supervisor(is_enabled=notify)
+        self._service_manager = ServiceManager(is_enabled=notify)
         self._is_dedicated = dedicated
         self._gives_up_vote = give_up_vote
         self._running = ExitStack()
@@ -123,7 +123,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
                 self._start()
         except Removed:
             # systemd fails a unit that exits before it is ready, even with an exit code that counts as success.
-            self._supervisor.notify("READY=1")
+            self._service_manager.notify("READY=1")
             raise
         forget_failure(self._path)
         log.info("node %s (%s) runs in %s", self.node.name, self.node.id, self._path)
@@ -181,9 +181,14 @@ class CoreService[NodeT: CoreNode](Stoppable):
             self._is_started = self._is_serving = True
             if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
-            self._supervisor.notify("READY=1")
             starting.callback(self._notify_stop)
             self._node_parts = starting.pop_all()
+        self._backend.replication.seed.check()  # A new member may have learned the seed from its first link.
+        self._service_manager.notify("READY=1")
+
+    def _needs_new_process(self) -> bool:
+        """Return True if the node can only go on in a process with another hash seed."""
+        return hash_seed.is_outdated(hash_seed.read(self._path))
 
     def _stop_node(self) -> None:
         """Stop the servers and close the node, if it runs."""
@@ -193,9 +198,9 @@ class CoreService[NodeT: CoreNode](Stoppable):
                 server.drain()
 
     def _notify_stop(self) -> None:
-        # A node that changes its cluster is started again in this process, which systemd would kill after this notice.
-        if not self._backend.is_leaving() and not self._handover.is_restarting:
-            self._supervisor.notify("STOPPING=1")
+        # After this notice, systemd would kill a service that starts its node again.
+        if not (self._backend.is_leaving() or self._handover.is_restarting or self._needs_new_process()):
+            self._service_manager.notify("STOPPING=1")
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -221,7 +226,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
 
         def report(waiting: Waiting) -> None:
             self._waiting = waiting
-            self._supervisor.notify(f"READY=1\nSTATUS={' '.join(waiting.text.split())}")
+            self._service_manager.notify(f"READY=1\nSTATUS={' '.join(waiting.text.split())}")
 
         def is_stopped() -> bool:
             return not self._stop.empty()

@@ -8,19 +8,20 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
+from random import Random
 
 import pytest
 
 import raftcluster
-from raftcluster import Node, RaftclusterError, ServiceProcess, Worker
+from raftcluster import Node, RaftclusterError, Refusal, ServiceProcess, Worker
 from raftcluster.internal.system import hash_seed
-from raftcluster.lifecycle import seed_exchange
+from raftcluster.internal.system.launcher import lock_holder
 from raftcluster.testing import Cluster
 from raftcluster.transport.connect import dial_any_cluster
 from tests.library.set_orders import Orders
 from tests.support.checkout import ROOT
 from tests.support.children import Child
-from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
+from tests.support.helpers import PATIENCE_SECONDS, SEED, eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -35,18 +36,18 @@ def no_seed_of_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
 def order_with_seed_of(directory: Path) -> list[str]:
     record = hash_seed.read(directory)
     assert record is not None
-    _, environment = hash_seed.with_seed(record, [], os.environ)
+    environment = {**os.environ, "PYTHONHASHSEED": str(int.from_bytes(record[8:]) or 1)}
     program = "print(*{f'user{number}' for number in range(30)})"
     return subprocess.check_output([sys.executable, "-c", program], env=environment, text=True).split()
 
 
-def order_at(directory: Path) -> list[str]:
+def order_at(directory: Path, variable: str | None = None) -> list[str]:
     found: list[str] = []
 
     def ask() -> bool:
         with suppress(RaftclusterError), Worker(directory) as worker:
             found.extend(Orders(worker).order())
-            assert Orders(worker).variable() is None
+            assert Orders(worker).variable() == variable
         return bool(found)
 
     eventually(ask, PATIENCE_SECONDS)
@@ -83,17 +84,65 @@ def test_members_that_have_joined_share_a_seed_that_is_stored_nowhere_else() -> 
         assert [each.name for each in files if contains(each, record)] == ["hash-seed"]
 
 
-def test_member_without_a_seed_asks_the_others_and_the_older_of_two_seeds_wins() -> None:
-    with Cluster(3, Orders(), mail=False, replay=False) as cluster:
-        record = hash_seed.read(cluster.path(0))
-        cluster.stop(1)
+def test_members_without_seeds_get_the_same_one_although_they_cannot_reach_each_other() -> None:
+    with Cluster(2, mail=False) as cluster:
+        for number in range(2):
+            cluster.stop(number)
+        for number in range(2):
+            (cluster.path(number) / hash_seed.FILE).unlink()  # As with data from before 3.0.
+            Node.open(cluster.path(number), ready_seconds=0).close()
+        assert hash_seed.read(cluster.path(0)) == hash_seed.read(cluster.path(1)) is not None
+
+
+@pytest.mark.parametrize("program", ["serve", "ServiceProcess"])
+def test_member_takes_the_stored_seed_of_the_others_before_it_applies_a_command(program: str) -> None:
+    with Cluster(3, Orders(), mail=False, replay=False) as cluster, ExitStack() as running:
+        directory, record = cluster.path(2), hash_seed.read(cluster.path(0))
         cluster.stop(2)
-        (cluster.path(2) / hash_seed.FILE).unlink()
-        assert seed_exchange.obtain(cluster.path(2)) == record == hash_seed.read(cluster.path(2))
-        (cluster.path(1) / hash_seed.FILE).write_bytes(hash_seed.new_record())
-        cluster.start(1)
-        eventually(lambda: hash_seed.read(cluster.path(1)) == record)
-        assert hash_seed.read(cluster.path(0)) == record
+        (directory / hash_seed.FILE).unlink()
+        Orders(cluster[0]).note_order()
+        notes = directory.with_suffix(".orders")
+        running.enter_context(pytest.MonkeyPatch.context()).setenv("ORDER_NOTES", str(notes))
+        running.enter_context(serving(directory, []) if program == "serve" else ServiceProcess(directory, app=APP))
+        eventually(lambda: notes.exists() and notes.read_text(), PATIENCE_SECONDS)
+        assert hash_seed.read(directory) == hash_seed.read(cluster.path(0)) == record
+        assert notes.read_text().split() == order_at(directory) == order_with_seed_of(directory)
+
+
+def test_set_literals_have_one_order_from_source_and_from_any_pyc_file(tmp_path: Path) -> None:
+    random = Random(SEED)
+    words = ["".join(random.choices("abc@.é", k=random.randint(1, 6))) for _ in range(60)]
+    values = [*words, *range(250, 270), 1.5, b"x", None, *zip(words[:20], words[10:30], strict=True)]
+    literals = [", ".join(map(repr, random.sample(values, random.randint(3, 40)))) for _ in range(200)]
+    (tmp_path / "helper.py").write_text("".join(f"print(ascii([x for x in {{{each}}}]))\n" for each in literals))
+    (tmp_path / "shop.py").write_text("import helper\nraise SystemExit\n")
+    environment = {name: text for name, text in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+
+    def orders() -> list[str]:
+        words = [sys.executable, "-m", "raftcluster", "-C", tmp_path / "node", "serve", "--app", "shop:app"]
+        variables = {**environment, "PYTHONHASHSEED": "4711", "PYTHONPATH": f"{ROOT}:{tmp_path}"}
+        printed = subprocess.run(words, env=variables, capture_output=True, text=True, check=False).stderr
+        return [line for line in printed.splitlines() if line.startswith("[")]
+
+    from_source = orders()
+    assert len(from_source) == len(literals)
+    assert list(tmp_path.glob("__pycache__/helper.*"))
+    assert orders() == from_source
+    subprocess.run([sys.executable, "-m", "compileall", "-qf", tmp_path / "helper.py"], check=True)
+    assert orders() == from_source
+
+
+def test_node_does_not_start_in_an_interpreter_that_ignores_the_seed(tmp_path: Path) -> None:
+    raftcluster.init(tmp_path / "node", cluster="demo", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), mail=False)
+    wrapper = tmp_path / "python"
+    wrapper.write_text(f'#!/bin/sh\nexec {sys.executable} -E "$@"\n')
+    wrapper.chmod(0o755)
+    raftcluster.set_interpreter(wrapper)
+    try:
+        with pytest.raises(Refusal, match="PYTHONHASHSEED"), ServiceProcess(tmp_path / "node", app=APP):
+            pass
+    finally:
+        raftcluster.set_interpreter(None)
 
 
 def test_service_process_and_isolated_serve_use_the_seed_from_the_first_start_on(tmp_path: Path) -> None:
@@ -106,7 +155,7 @@ def test_service_process_and_isolated_serve_use_the_seed_from_the_first_start_on
         assert order_at(directory) == first
 
 
-def test_serve_that_founds_its_cluster_starts_over_and_still_notifies_systemd(tmp_path: Path) -> None:
+def test_serve_that_founds_its_cluster_uses_its_seed_and_notifies_systemd(tmp_path: Path) -> None:
     directory, secret = tmp_path / "node", tmp_path / "secret"
     secret.write_text(secrets.token_hex(32))
     secret.chmod(0o600)
@@ -127,9 +176,12 @@ def test_seed_that_the_operator_has_set_is_kept(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setenv("PYTHONHASHSEED", "4711")
     with ServiceProcess(tmp_path / "node", app=APP) as service:
         assert Orders(service.worker).variable() == "4711"
+        expected = Orders(service.worker).order()
+    with serving(tmp_path / "node", ["-I"]):  # That option makes Python ignore the variable.
+        assert order_at(tmp_path / "node", "4711") == expected
 
 
-def test_wrapper_that_sets_the_arguments_is_not_started_over(tmp_path: Path) -> None:
+def test_wrapper_that_sets_the_arguments_runs_the_node_in_its_own_process(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     raftcluster.init(directory, cluster="demo", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), mail=False)
     wrapper = tmp_path / "wrapper.py"
@@ -142,6 +194,7 @@ runpy.run_module("raftcluster", run_name="__main__")
     child = Child("serve", [sys.executable, str(wrapper)], tmp_path / "log")
     try:
         assert order_at(directory)
+        assert lock_holder(directory) == child.process.pid
         assert child.stop(PATIENCE_SECONDS) == 0
     finally:
         child.kill()

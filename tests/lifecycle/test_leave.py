@@ -28,7 +28,7 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.rules import AlreadyDelivered
 from raftcluster.membership.teardown.tombstone import Archive
-from raftcluster.server.supervisor import Supervisor
+from raftcluster.server.service_manager import ServiceManager
 from raftcluster.storage.directory import LEAVE, archive, knows_removal
 from tests.lifecycle.crash_points import LEAVING
 from tests.mail.quarantine.roster_hosts import Hosts
@@ -230,7 +230,7 @@ def test_hosts_of_a_roster_stay_apart_after_the_dismantling(tmp_path):
 def test_systemd_is_not_told_of_a_stop_when_the_node_leaves(tmp_path, monkeypatch):
     raftcluster.init(tmp_path / "data", cluster="test", node="mx0", listen=("127.0.0.1", *free_ports(1)))
     states = []
-    monkeypatch.setattr(Supervisor, "notify", lambda _, state: states.append(state))
+    monkeypatch.setattr(ServiceManager, "notify", lambda _, state: states.append(state))
     service = raftcluster.Service(tmp_path / "data", notify=True, ready_seconds=SECONDS)
     with service:
         eventually(lambda: all(each.enabled for each in service.node.members.features()))

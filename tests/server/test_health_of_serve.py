@@ -8,16 +8,12 @@ from pathlib import Path
 import pytest
 
 from raftcluster import Client, NodeHealth, Service, Standalone, Worker
+from tests.server.policy_request import REQUEST
 from tests.support import commands, served
 from tests.support.children import Child
 from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
-
-REQUEST = (
-    b"request=smtpd_access_policy\nprotocol_state=RCPT\nclient_address=192.0.2.8\nclient_name=unknown\n"
-    b"sender=carl@example.net\nrecipient=ben@example.org\n\n"
-)
 
 
 class Host:

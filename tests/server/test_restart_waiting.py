@@ -20,17 +20,13 @@ from raftcluster.internal.system import hash_seed
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.testing import Cluster
-from raftcluster.transport.handover import Handover
 from tests.library.set_orders import Orders
+from tests.server.policy_request import REQUEST
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 MAIL = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@example.org"}
-REQUEST = (
-    b"request=smtpd_access_policy\nprotocol_state=RCPT\nclient_address=192.0.2.8\nclient_name=unknown\n"
-    b"sender=carl@example.net\nrecipient=ben@example.org\n\n"
-)
 DEADLINE = 1.0
 OVERDUE_SECONDS = 2.5
 """Longer than `DEADLINE` and the grace period of an asyncio check."""
@@ -128,25 +124,20 @@ def test_long_list_and_the_checks_behind_it_wait_for_the_next_node(joining):
         assert {each.reason for each in [*listed.result(), single.result()]} == {"new"}
 
 
-def test_first_call_of_a_worker_waits_for_a_process_that_starts_over(tmp_path, monkeypatch):
+def test_first_call_of_a_worker_waits_for_a_service_of_3_0_that_starts_over(tmp_path):
     path = tmp_path / "n"
     standalone = Standalone(cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)))
-    service = Service(path, standalone=standalone, nameservers="none")
-    service.form()
-    former = Handover()
-    former.enable()
-    with socket.create_server(str(path / "workers.sock"), family=socket.AF_UNIX) as listener:
-        former.keep(str(path / "workers.sock"), [listener])
-    for name, value in former.pass_to_next_process().items():
-        monkeypatch.setenv(name, value)
-    former._listeners.popitem()[1][0].detach()  # As after an `exec`.
-
-    with Worker(path) as worker, ThreadPoolExecutor(1) as pool:
-        checked = pool.submit(worker.greylist.check, **MAIL, deadline=DEADLINE)
+    with ExitStack() as running:
+        running.enter_context(Service(path, standalone=standalone, nameservers="none"))
+        entrance = tmp_path / "workers.sock"
+        silent = running.enter_context(socket.create_server(str(entrance), family=socket.AF_UNIX))
+        entrance.chmod(0o600 | stat.S_ISVTX)
+        worker = running.enter_context(Worker(entrance))
+        checked = running.enter_context(ThreadPoolExecutor(1)).submit(worker.greylist.check, **MAIL, deadline=DEADLINE)
         assert not wait([checked], 2 * DEADLINE).done
-        with service:
-            assert checked.result().reason in ("new", "outcome-unknown")  # The latter is for a busy machine.
-            assert not (path / "workers.sock").stat().st_mode & stat.S_ISVTX
+        (path / "workers.sock").replace(entrance)
+        silent.close()
+        assert checked.result().reason in ("new", "outcome-unknown")  # The latter is for a busy machine.
 
 
 def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_node(monkeypatch):
@@ -185,7 +176,7 @@ def test_calls_stop_waiting_for_a_step_that_hangs(joining, monkeypatch):
 
 
 @pytest.mark.nightly
-def test_process_starts_over_with_the_hash_seed_of_the_cluster_that_it_joins(tmp_path, monkeypatch):
+def test_service_process_goes_on_with_the_hash_seed_of_the_cluster_that_it_joins(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     with ExitStack() as running:
         services = []

@@ -4,42 +4,32 @@ The seed is secret because senders choose keys, and could otherwise make them co
 private keys, and travels only over TLS to members (see `lifecycle.seed_exchange`).
 
 An interpreter takes its seed from the environment when it starts, and has hashed strings before any of our code runs.
-So only a process that the library starts can get the seed. For any other, no substitute is sound: a set display or
-`keys() - other` creates a built-in set without looking up a name, in any module that a command calls.
-
-This module imports little, because `serve` uses it before it starts over.
+So only a process that `assembly.supervisor` starts can get the seed. For any other, no substitute is sound: a set
+display or `keys() - other` creates a built-in set without looking up a name, in any module that a command calls.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import sys
-import time
-from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final, NoReturn, TypeGuard
+from typing import Final, TypeGuard
+
+from raftcluster.errors import Refusal
 
 FILE: Final = "certificates/hash-seed"
 """The file with a *record*: the time at which the seed was drawn, and the seed. The lowest record is the oldest."""
-_VARIABLE: Final = "PYTHONHASHSEED"
-_TIME_BYTES: Final = 8
-_SEED_BYTES: Final = 4
-_FLAGS: Final = re.compile(r"-[bBdEiIOPqRsSuvx]+[cm]?")
-_HEEDING_VARIABLE: Final = str.maketrans({"E": None, "R": None, "I": "sP"})
+VARIABLE: Final = "PYTHONHASHSEED"
+TIME_BYTES: Final = 8
+SEED_BYTES: Final = 4
 
-_running: bytes | None = None
-
-
-def new_record() -> bytes:
-    """Return a record for a node that has none. A process that runs with a cluster's seed keeps that seed."""
-    seed = os.urandom(_SEED_BYTES) if _running is None else _running[_TIME_BYTES:]
-    return time.time_ns().to_bytes(_TIME_BYTES) + seed
+# The seed of this process, if it has to be that of the cluster.
+_running: int | None = None
 
 
 def is_record(value: object) -> TypeGuard[bytes]:
     """Return whether `value`, which comes from a file or a peer, is a record."""
-    return type(value) is bytes and len(value) == _TIME_BYTES + _SEED_BYTES
+    return type(value) is bytes and len(value) == TIME_BYTES + SEED_BYTES
 
 
 def read(directory: str | os.PathLike[str]) -> bytes | None:
@@ -51,46 +41,39 @@ def read(directory: str | os.PathLike[str]) -> bytes | None:
     return record if is_record(record) else None
 
 
-def is_open() -> bool:
-    """Return whether a new process of this program should get the cluster's seed.
+def of_operator() -> str | None:
+    """Return the number that the operator has chosen, if any. It is kept, because the other hosts have it too."""
+    text = os.environ.get(VARIABLE, "")
+    return text if text.isdecimal() else None
 
-    An operator's own choice is kept, because the other hosts have it too.
+
+def for_new_process(directory: str | os.PathLike[str]) -> str:
+    """Return the value of `VARIABLE` for the node in `directory`. It is random if the node has no seed yet."""
+    return str(_number(read(directory) or os.urandom(SEED_BYTES)))
+
+
+def follow_cluster() -> None:
+    """Note that this process was started `for_new_process`, and hide the seed from its children.
+
+    Raises `Refusal` if the seed has not reached the interpreter.
     """
-    return _running is None and not os.environ.get(_VARIABLE, "").isdecimal()
-
-
-def note_start(directory: str | os.PathLike[str]) -> None:
-    """If this process was started with the seed of `directory`, remember that, and hide the seed from its children."""
     global _running
-    record = read(directory)
-    if record is not None and os.environ.get(_VARIABLE) == _text(record):
-        _running = record
-        del os.environ[_VARIABLE]
+    text = os.environ.pop(VARIABLE, "")
+    if sys.flags.ignore_environment or not text.isdecimal():
+        remedy = f"let the script that starts {sys.executable} pass that variable on, and leave out -E and -I"
+        raise Refusal(f"the node's process has not got its {VARIABLE}", subject="interpreter", remedy=remedy)
+    _running = int(text)
 
 
-def is_outdated(record: bytes) -> bool:
-    """Return whether this process was started with another seed of the cluster than that of `record`."""
-    return _running is not None and _text(_running) != _text(record)
+def draw() -> bytes:
+    """Return a new secret seed. It is that of this process if possible, which then needs no restart."""
+    return os.urandom(SEED_BYTES) if _running is None else _running.to_bytes(SEED_BYTES)
 
 
-def with_seed(record: bytes, options: Sequence[str], variables: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:
-    """Return the interpreter's `options` and the environment `variables`, changed so that the seed takes effect.
-
-    The options -E and -I would hide the seed along with Python's other variables. Those are left out instead.
-    """
-    heeding = [each.translate(_HEEDING_VARIABLE) if _FLAGS.fullmatch(each) else each for each in options]
-    is_ignoring = sys.flags.ignore_environment
-    environment = {name: text for name, text in variables.items() if not (is_ignoring and name.startswith("PYTHON"))}
-    kept = [new for old, new in zip(options, heeding, strict=True) if new != "-" or old == "-"]
-    return kept, {**environment, _VARIABLE: _text(record)}
+def is_outdated(record: bytes | None) -> bool:
+    """Return whether this process follows the cluster's seed, and has another one than that of `record`."""
+    return _running is not None and record is not None and _running != _number(record)
 
 
-def start_over(record: bytes, variables: Mapping[str, str]) -> NoReturn:
-    """Replace this process by one with the same command line, the environment `variables`, and the seed of `record`."""
-    program = len(sys.orig_argv) - len(sys.argv)
-    options, environment = with_seed(record, sys.orig_argv[1:program], variables)
-    os.execve(sys.executable, [sys.executable, *options, *sys.orig_argv[program:]], environment)
-
-
-def _text(record: bytes) -> str:
-    return str(int.from_bytes(record[_TIME_BYTES:]) or 1)  # With 0, Python would use no secret.
+def _number(record: bytes) -> int:
+    return int.from_bytes(record[-SEED_BYTES:]) or 1  # With 0, Python would use no secret.

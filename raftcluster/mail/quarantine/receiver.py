@@ -133,7 +133,7 @@ class LmtpReceiver:
                 self._shut_down()
                 return
             self._loop.call_soon_threadsafe(self._stop_accepting)
-            # A service that starts over in a new process loses its connections, so let the open ones finish.
+            # A service that goes on in a new process loses its connections, so let the open ones finish.
             end = time.monotonic() + _DRAIN_SECONDS
             while self._connections and not self._handover.is_node_ending() and time.monotonic() < end:
                 time.sleep(_DRAIN_SECONDS / 50)

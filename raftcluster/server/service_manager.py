@@ -13,7 +13,7 @@ from raftcluster.transport import sockets
 log = get_queued_logger("raftcluster.service")
 
 
-class Supervisor:
+class ServiceManager:
     """The service manager at $NOTIFY_SOCKET, if there is one. Thread-safe."""
 
     def __init__(self, *, is_enabled: bool = True) -> None:
