@@ -19,15 +19,16 @@ from raftcluster.assembly import operations
 from raftcluster.assembly.node import NodeSettings
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import to_address
-from raftcluster.lifecycle import bootstrap, destruction, keeping_data, leaving, teardown_watch
-from raftcluster.lifecycle.program import GivenExtensions
+from raftcluster.lifecycle import bootstrap, host_teardown, leaving, teardown_watch
+from raftcluster.lifecycle.program import Application
 from raftcluster.lifecycle.readdress import readdress
+from raftcluster.lifecycle.resumption import resume
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.membership.joining.join import Joined, JoinRequestFile
 from raftcluster.membership.joining.node_record import has_mail
-from raftcluster.membership.teardown import cleanup
 from raftcluster.node.firewall_rules import former_hosts
-from raftcluster.storage.directory import DataDirectory, knows_removal
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.host_state import State, check_finished
 from raftcluster.transport.ports import Address
 
 _LOOPBACK: Final = "127.0.0.1"
@@ -43,16 +44,17 @@ class HostDirectory:
         self.standalone = standalone
         self._product = product
         self._is_arbiter = bool(settings.get("arbiter"))
-        self._features = settings.get("features")
-        extensions: GivenExtensions = settings.get("extensions", ())
-        self._code: dict[str, Any] = {"machines": settings.get("machines", ()), "extensions": extensions}
+        self._application = Application(
+            operations.load_mail, settings.get("machines", ()), settings.get("extensions", ()), settings.get("features")
+        )
 
     def prepare(self) -> None:
         """With `standalone`, make the directory ready for a start: create its node, or finish its return."""
         if (host := self.standalone) is None:
             return
-        destruction.finish(self.path)
-        if bootstrap.existing_node(self.path) is None:
+        has_left = resume(self.path, self._application) is State.LEAVING
+        state = check_finished(self.path)
+        if state in (State.EMPTY, State.DESTROYING):
             listen, advertise = self._addresses(host, host.node, is_open=False)
             bootstrap.init(
                 self.path,
@@ -65,8 +67,7 @@ class HostDirectory:
                 realm=host.realm,
                 firewall=host.firewall,
             )
-        keeping_data.finish(self.path)
-        if knows_removal(self.path) or cleanup.is_leaving(self.path):
+        if has_left or state is State.REMOVED:
             self.go_on_alone()
         else:
             self.set_port(is_open=not self.is_port_closed())  # The host's address may have changed.
@@ -114,15 +115,8 @@ class HostDirectory:
 
     def go_on_alone(self, reason: str = "it was removed from its cluster", author: str = "") -> None:
         """Make the node a cluster of one, unless it already is, and close its port unless a host has to learn of it."""
-        operations.destroy_host(
-            self.path,
-            confirm=leaving.read_node(self.path)["cluster"],
-            keep_data=True,
-            reason=reason,
-            author=author,
-            features=self._features,
-            **self._code,
-        )
+        cluster = leaving.read_node(self.path)["cluster"]
+        host_teardown.go_on_alone(self.path, self._application, cluster, reason, author)
         if not self.may_be_asked_for_tombstone():
             self.set_port(is_open=False)
 
@@ -141,7 +135,7 @@ class HostDirectory:
             raise Rejected(text, subject="listen", remedy="change them there")
         else:
             own |= {"node": host.node, "listen": host.listen, "advertise": host.advertise, "realm": host.realm}
-        return {**own, **options, **self._code, "features": self._features or (), "keep_data": True}
+        return {**own, **options, **self._code(), "keep_data": True}
 
     def join(self, member: Mapping[str, Any], **given: Any) -> Joined:
         """Call `raftcluster.join`. `member` is the result of `new_member`."""
@@ -156,6 +150,9 @@ class HostDirectory:
 
     def import_bundle(self, folder: str | os.PathLike[str], progress: Callable[[str], None]) -> Joined:
         """Call `raftcluster.import_bundle`."""
-        return operations.import_bundle(
-            self.path, folder, features=self._features or (), progress=progress, **self._code
-        )
+        return operations.import_bundle(self.path, folder, progress=progress, **self._code())
+
+    def _code(self) -> dict[str, Any]:
+        """Return the application as the arguments of a public function."""
+        _, machines, extensions, features = self._application
+        return {"machines": machines, "extensions": extensions, "features": features or ()}

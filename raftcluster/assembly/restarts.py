@@ -26,11 +26,10 @@ from raftcluster.lifecycle.last_failure import note_failure
 from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.records import Invitation
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
-from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.trust.recovery_statement import given_up_members
 from raftcluster.node.backend import NodeBackend
 from raftcluster.node.firewall_rules import RemovalWatch
-from raftcluster.storage.directory import knows_removal
+from raftcluster.storage.host_state import State, read_state
 from raftcluster.transport.handover import Handover
 
 log = get_queued_logger("raftcluster.service")
@@ -264,8 +263,9 @@ class Restarter:
         try:
             self._service.start_node()
         except Removed, Unavailable:
-            is_removed = knows_removal(path) and self.directory.standalone is not None
-            if not (is_removed or cleanup.is_leaving(path) or self.directory.cluster_id() != cluster_id):
+            state = read_state(path)
+            is_removed = state is State.REMOVED and self.directory.standalone is not None
+            if not (is_removed or state is State.LEAVING or self.directory.cluster_id() != cluster_id):
                 raise
             self.directory.prepare()
             self._service.start_node()

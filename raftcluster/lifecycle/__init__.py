@@ -7,7 +7,8 @@ completes it once the node has stopped. `program` selects a node's extensions, a
 another process, for a node's teardown.
 
 Every operation can be interrupted at any point. One that changes an existing node persists its decision first. An
-interrupted operation is completed by calling it again, or by the node's next start. See `interruptions`.
+interrupted operation is completed by calling it again, or by the node's next start. See `resumption`, and
+docs/contributing/life-cycle.md.
 
 Some operations have `load_mail` as their first parameter. It returns the mail extensions, which this package must not
 import. `raftcluster.assembly.operations` injects it, so applications never see it.

@@ -25,9 +25,7 @@ from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.lifecycle import keeping_data, machine_record
 from raftcluster.lifecycle.app import expands_app
-from raftcluster.lifecycle.interruptions import REJOIN
-from raftcluster.lifecycle.machine_set import MachineSet
-from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.program import Application, GivenExtensions, LoadMail
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.machine import StateMachine
 from raftcluster.membership import certs
@@ -38,9 +36,9 @@ from raftcluster.membership.joining.join import Joined, JoinRequestFile, Offer
 from raftcluster.membership.joining.node_record import NO_TABLE_YET, WANTS_FIREWALL, has_mail
 from raftcluster.membership.results import CertificateReport
 from raftcluster.membership.state.features import checked
-from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory, check_node, read_object
+from raftcluster.storage.host_state import REJOIN, State, read_state
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
@@ -190,19 +188,19 @@ def join(
         StorageRefusal, MissingPrivilege, Refusal: The directory or the firewall cannot be used, as for `init`.
             With `keep_data`, that includes a cluster of several members, another product and a full disk.
     """
-    offer = make_offer(load_mail, machines, extensions, features)
+    application = Application(load_mail, machines, extensions, features)
+    offer = make_offer(application)
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
     invitation = Token.parse(str(token))
     address = to_address(address, "address")
-    program = keeping_data.Program(load_mail, machines, extensions, features, progress)
     preview = partial(joining.preview, address, invitation, listen=listen, product=product, offer=offer)
     if dry_run:
         if not keep_data:
             raise invalid("dry_run", dry_run, "it shows what keep_data replaces, so give that too")
         has_node = keeping_data.has_former_node(Path(path))
-        return preview(keeping_data.read_own_inventory(Path(path), program, product) if has_node else {})
+        return preview(keeping_data.read_own_inventory(Path(path), application, product) if has_node else {})
     ask = partial(
         joining.join,
         address=address,
@@ -221,7 +219,7 @@ def join(
     if not keep_data or not keeping_data.has_former_node(Path(path), invitation.id):
         return ask(path)
     return keeping_data.join(
-        Path(path), program, product, invitation.id, preview, lambda new, check: ask(new, check=check)
+        Path(path), application, product, invitation.id, preview, lambda new, check: ask(new, check=check), progress
     )
 
 
@@ -251,7 +249,7 @@ def existing_node(
     node = read_object(file)
     if node is None:  # While a member is being exchanged, that file is missing, but the directory is not free.
         node = (read_object(Path(path, REJOIN)) or {}).get("node")
-    if node is None or is_marked(path):
+    if node is None or read_state(path) is State.DESTROYING:
         return None
     check_node(node, file)
     if name not in (None, node["name"]) or cluster not in (None, node["cluster"]):
@@ -315,15 +313,15 @@ def request_certificate(
         Rejected: An argument is invalid.
         StorageRefusal, MissingPrivilege, Refusal: The directory or the firewall cannot be used, as for `init`.
     """
-    offer = make_offer(load_mail, machines, extensions, features)(mail, {})
+    application = Application(load_mail, machines, extensions, features)
+    offer = make_offer(application)(mail, {})
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
     if keep_data and keeping_data.has_former_node(Path(path)):
         former = Path(path)
         path = keeping_data.requesting_directory(former, product, mail=mail)
-        program = keeping_data.Program(load_mail, machines, extensions, features, progress)
-        keeping_data.warn_of_replaced(former, program, product)
+        keeping_data.warn_of_replaced(former, application, product, progress)
     return joining.write_request(
         path,
         file,
@@ -367,8 +365,8 @@ def import_bundle(
         Rejected: The bundle is for a different request, or its certificate chain is inconsistent.
         StorageRefusal: The folder contains no bundle, or no request was made in `path`.
     """
-    program = keeping_data.Program(load_mail, machines, extensions, features, progress)
-    return keeping_data.import_bundle(Path(path), folder, program) or joining.import_bundle(path, folder)
+    application = Application(load_mail, machines, extensions, features)
+    return keeping_data.import_bundle(Path(path), folder, application, progress) or joining.import_bundle(path, folder)
 
 
 @as_reader("**/*")
@@ -384,19 +382,14 @@ def verify_certificates(path: str | os.PathLike[str]) -> CertificateReport:
     return certs.verify(path)
 
 
-def make_offer(
-    load_mail: LoadMail,
-    machines: Sequence[StateMachine | Migration],
-    extensions: GivenExtensions,
-    features: Sequence[str],
-) -> Callable[[bool, Mapping[str, int]], Offer]:
+def make_offer(application: Application) -> Callable[[bool, Mapping[str, int]], Offer]:
     """Return a function that builds the application's `Offer`, given whether the cluster has mail, and its schemas.
 
     Raises `Rejected` if an argument is invalid.
     """
 
     def offer(has_mail: bool, held: Mapping[str, int]) -> Offer:
-        everything = MachineSet(machines, choose_extensions(load_mail, has_mail, extensions))
+        _, everything = application.load(has_mail)
         oldest = everything.schemas()
         everything.resume_from(held)
         schemas = everything.schemas()
@@ -406,7 +399,7 @@ def make_offer(
             if later := dict(sorted(schemas.items() - oldest.items())):
                 machine_record.write(directory, machine_record.MachineRecord(later))
 
-        return Offer(schemas, checked(everything.supported_features(features)), store)
+        return Offer(schemas, checked(everything.supported_features(application.features or ())), store)
 
     offer(False, {})  # Report bad arguments before creating a directory or contacting a member.
     return offer

@@ -71,6 +71,7 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DESTROYED, DataDirectory, archive, node_names, refusals, replace_file
+from raftcluster.storage.host_state import State, read_state
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import TlsStream
 
@@ -588,17 +589,6 @@ def _finish_locked(
         recorder.close()
 
 
-def refuse_destroyed(path: str | os.PathLike[str], system_log: SystemLog | None, nft: Nft | None) -> None:
-    """If the directory is marked as destroyed, `finish` its teardown and raise `Refusal`."""
-    if cleanup.is_marked(path):
-        finish(path, system_log=system_log, nft=nft)
-        raise Refusal(
-            "the node was destroyed; what was left of it has been removed",
-            subject=str(path),
-            remedy=f"create a new one in {path} with `raftcluster init` or `raftcluster join`",
-        )
-
-
 def bury(
     path: str | os.PathLike[str], tombstone: bytes, *, outlet: SystemLog | None = None, nft: Nft | None = None
 ) -> str:
@@ -657,7 +647,7 @@ def finish_stopped(
     """Like `finish`, but if run as root, also remove the software, as the supervisor of a running node would."""
     finish(path, system_log=system_log, nft=nft)
     # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.
-    if os.geteuid() == 0 and cleanup.is_marked(path) and (prefix := installed_software.prefix_for(path)):
+    if os.geteuid() == 0 and read_state(path) is State.DESTROYING and (prefix := installed_software.prefix_for(path)):
         installed_software.remove(prefix)
 
 

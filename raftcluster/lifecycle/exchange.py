@@ -20,8 +20,6 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, hand_over
 from raftcluster.internal.system.file_status import exists, is_socket, is_symlink
-from raftcluster.lifecycle.interruptions import KEEPS_DATA as KEEPS_DATA
-from raftcluster.lifecycle.interruptions import REJOIN, check_finished
 from raftcluster.storage.directory import (
     BEFORE,
     EVENTS,
@@ -35,6 +33,7 @@ from raftcluster.storage.directory import (
     sync_directory,
 )
 from raftcluster.storage.former_records import FORMER
+from raftcluster.storage.host_state import KEEPS_DATA, REJOIN
 
 SAVED: Final = "saved"
 """Folder in the staging folder for what a join with `keep_data` saves: the file `BACKUP`, and the folder `MERGE`."""
@@ -52,7 +51,6 @@ The event log, the archive, the extensions' folders, the sockets of a service an
 def old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the node.json of the member being replaced. Once there is one, it is read from `decision`."""
     if decision is None:
-        check_finished(directory.path)
         return directory.read_node()
     check_node(decision.get("node"), directory.path / REJOIN)
     return dict(decision["node"])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Refusal
@@ -12,8 +11,8 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.lifecycle.bootstrap import firewall_record, wants_firewall
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.membership.joining.node_record import firewall_fields
-from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.host_state import State, read_state
 
 _REMEDY: Final = "turn it off once with nftables installed, as root or with CAP_NET_ADMIN"
 
@@ -37,7 +36,7 @@ def set_firewall(
         StorageRefusal: The directory is in use by a node, or is not a data directory.
         MissingPrivilege, Refusal: The node needs a table, but nft cannot be used.
     """
-    if is_marked(Path(path)):  # The cluster is destroyed, and the next start deletes the table with everything else.
+    if read_state(path) is State.DESTROYING:  # The next start deletes the table with everything else.
         return
     with DataDirectory.open(path) as directory:
         node = directory.read_node()

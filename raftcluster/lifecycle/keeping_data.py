@@ -29,10 +29,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple
+from typing import Any, BinaryIO
 
 from raftcluster.errors import BackupIncomplete, NotRunning, RaftclusterError, Rejected, StorageRefusal
-from raftcluster.extension import Extension, RecordedFiles
+from raftcluster.extension import RecordedFiles
 from raftcluster.internal.merging import Merging
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
@@ -41,12 +41,9 @@ from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
 from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
-from raftcluster.lifecycle.interruptions import REJOIN, check_finished, is_joining_with_data
 from raftcluster.lifecycle.inventory import read_inventory
-from raftcluster.lifecycle.machine_set import MachineSet
-from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.program import Application
 from raftcluster.lifecycle.running_node import ask_running
-from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.comparison import Comparison, Inventory
 from raftcluster.membership.joining.join import Abilities, Joined
@@ -54,8 +51,8 @@ from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, REPLACED_SUFFIX, SUCCEEDS, has_mail
 from raftcluster.membership.state.records import product_name, rejected
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
-from raftcluster.migration import Migration
-from raftcluster.storage.directory import MERGE, TEARDOWN_MARKER, DataDirectory, knows_removal, read_object, refusals
+from raftcluster.storage.directory import MERGE, DataDirectory, read_object, refusals
+from raftcluster.storage.host_state import State, check_finished, read_state
 from raftcluster.storage.local import LocalDatabase, LocalStore
 from raftcluster.storage.unmerged import write_parts
 from raftcluster.transport.handshake import NAME_THE_APP
@@ -64,21 +61,12 @@ type Check = Callable[[Abilities], None]
 """Raises an error if a cluster with these abilities cannot take the host's data."""
 type Preview = Callable[[Inventory], Joined]
 """Asks the cluster which items of the host's inventory it would replace."""
-
-
-class Program(NamedTuple):
-    """The application that has run the host's node, and the function that receives its warnings."""
-
-    load_mail: LoadMail
-    machines: Sequence[StateMachine | Migration]
-    extensions: GivenExtensions
-    features: Sequence[str]
-    progress: Callable[[str], None]
+type Progress = Callable[[str], None]
 
 
 def has_former_node(path: Path, token_id: str | None = None) -> bool:
     """Return True if `path` has a node to replace, and not one that a join with this token has made."""
-    if exists(path / REJOIN):
+    if read_state(path) in (State.JOINING, State.REJOINING):
         return True
     node = read_object(path / "node.json") if is_dir(path) else None
     return node is not None and not exists(path / "join.json") and token_id not in node.get(JOINED_WITH, ())
@@ -86,16 +74,22 @@ def has_former_node(path: Path, token_id: str | None = None) -> bool:
 
 @as_owner()
 def join(
-    path: Path, program: Program, product: str, token_id: str, preview: Preview, ask: Callable[[Path, Check], Joined]
+    path: Path,
+    application: Application,
+    product: str,
+    token_id: str,
+    preview: Preview,
+    ask: Callable[[Path, Check], Joined],
+    progress: Progress,
 ) -> Joined:
     """Replace the cluster of one in `path` with the member that `ask` creates in the directory that it is given."""
     with DataDirectory.open(path) as directory:
-        if not is_joining_with_data(path):
+        if read_state(path) is not State.JOINING:
             old = _standalone_node(directory, product)
             new = exchange.staging_folder(directory, old) / "new"
             if has_former_node(new, token_id):  # An interrupted call has joined with another token.
                 shutil.rmtree(new)
-            with _saved(directory, old, program) as (check, inventory):
+            with _saved(directory, old, application, progress) as (check, inventory):
                 replaced = Comparison().replaced(inventory)
                 if inventory:
                     # An interrupted call may have used the token. It must be possible to finish that join.
@@ -107,7 +101,7 @@ def join(
         return _finish(directory)
 
 
-def read_own_inventory(path: Path, program: Program, product: str) -> Inventory:
+def read_own_inventory(path: Path, application: Application, product: str) -> Inventory:
     """Return the inventory of the cluster of one in `path`. Its node is stopped, or serves its control socket."""
     with as_owner():
         _standalone_node(DataDirectory.look(path), product)
@@ -115,21 +109,18 @@ def read_own_inventory(path: Path, program: Program, product: str) -> Inventory:
         return dict(ask_running(path, "inventory"))
     with as_owner(), DataDirectory.open(path) as directory:
         old = directory.read_node()
-        chosen = choose_extensions(program.load_mail, has_mail(old), program.extensions)
-        machines = MachineSet(program.machines, chosen)
-        with StoppedNode(directory, machines, [old["founder"]], program.features) as state:
+        chosen, machines = application.load(has_mail(old))
+        with StoppedNode(directory, machines, [old["founder"]], application.features) as state:
             return read_inventory(state.applier.tables, state.applier.stamp, machines, chosen)
 
 
-def warn_of_replaced(path: Path, program: Program, product: str) -> None:
+def warn_of_replaced(path: Path, application: Application, product: str, progress: Progress) -> None:
     """Warn of all that a join by files may replace. The cluster cannot be asked which of it is the same there."""
     try:
-        for kind, names in Comparison().replaced(read_own_inventory(path, program, product)).items():
-            program.progress(f"warning: the cluster's {kind} will replace this host's: {', '.join(names)}")
+        for kind, names in Comparison().replaced(read_own_inventory(path, application, product)).items():
+            progress(f"warning: the cluster's {kind} will replace this host's: {', '.join(names)}")
     except RaftclusterError as error:  # The request itself does not need the node's data.
-        program.progress(
-            f"warning: the cluster's settings, lists and objects will replace this host's ({error.message})"
-        )
+        progress(f"warning: the cluster's settings, lists and objects will replace this host's ({error.message})")
 
 
 @as_owner()
@@ -146,7 +137,9 @@ def requesting_directory(path: Path, product: str, *, mail: bool) -> Path:
     return stage / "new"
 
 
-def import_bundle(path: Path, folder: str | os.PathLike[str], program: Program) -> Joined | None:
+def import_bundle(
+    path: Path, folder: str | os.PathLike[str], application: Application, progress: Progress
+) -> Joined | None:
     """Replace the cluster of one in `path` with the member that the bundle in `folder` admits.
 
     Returns None if no request was made in `path` with `keep_data`.
@@ -155,22 +148,24 @@ def import_bundle(path: Path, folder: str | os.PathLike[str], program: Program) 
     with as_owner():
         if not has_former_node(path):
             return None
-        if not exists(path / REJOIN):
+        if read_state(path) not in (State.JOINING, State.REJOINING):
             directory = DataDirectory.look(path)
             node = directory.read_node()
             if FORMER_BACKUP in node and (joined := joining.imported_earlier(path, bundle)):
                 return joined
             if not exists(exchange.staging_folder(directory, node) / "new"):
                 return None
-        return _import(path, bundle, folder, program)
+        return _import(path, bundle, folder, application, progress)
 
 
-def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program: Program) -> Joined:
+def _import(
+    path: Path, bundle: Bundle, folder: str | os.PathLike[str], application: Application, progress: Progress
+) -> Joined:
     with DataDirectory.open(path) as directory:
-        if not is_joining_with_data(path):
+        if read_state(path) is not State.JOINING:
             old = _standalone_node(directory, None)
             new = exchange.staging_folder(directory, old) / "new"
-            with _saved(directory, old, program) as (check, inventory):
+            with _saved(directory, old, application, progress) as (check, inventory):
                 check(Abilities(mail=True, safe_defaults=bundle.has_safe_defaults))  # The request has checked `mail`.
                 if joining.imported_earlier(new, bundle) is None:
                     joining.store_bundle(new, bundle, folder)
@@ -178,23 +173,23 @@ def _import(path: Path, bundle: Bundle, folder: str | os.PathLike[str], program:
         return _finish(directory)
 
 
+@as_owner()
 def finish(path: Path) -> None:
-    """If a join was interrupted in step 3, complete it. That needs neither the token nor the cluster."""
-    if is_joining_with_data(path):
-        with as_owner(), DataDirectory.open(path) as directory:
-            if is_joining_with_data(path):
-                _finish(directory)
+    """Complete a join that was interrupted in step 3. That needs neither the token nor the cluster."""
+    with DataDirectory.open(path) as directory:
+        if read_state(path) is State.JOINING:
+            _finish(directory)
 
 
 def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str, Any]:
     """Return the content of node.json. Raises `StorageRefusal` unless the node is a cluster of one of `product`."""
     root = directory.path
-    check_finished(root)
+    state = check_finished(root)
     old = directory.read_node()
-    if exists(root / TEARDOWN_MARKER):
+    if state is State.DESTROYING:
         text = "the node was destroyed, but its teardown has not finished"
         raise StorageRefusal(text, subject=str(root), remedy=f"run {reuse_command(root)}, and try again")
-    if knows_removal(root):
+    if state is State.REMOVED:
         text = f"the node was removed from cluster {old['cluster']}"
         raise StorageRefusal(text, subject=str(root), remedy=f"first run {this_host_command(root)} --keep-data")
     peers = Keystore(directory, old["cluster_id"], old["node_id"]).trust().peers
@@ -228,14 +223,16 @@ def _check_mail(old: Mapping[str, Any], mail: bool) -> None:
 
 
 @contextmanager
-def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -> Iterator[tuple[Check, Inventory]]:
+def _saved(
+    directory: DataDirectory, old: Mapping[str, Any], application: Application, progress: Progress
+) -> Iterator[tuple[Check, Inventory]]:
     """Save the state in the staging folder (step 1), and remove it again if the block fails.
 
     The new member's directory is removed only after a refusal of the first attempt. In any other case, the cluster may
     have admitted its key.
     """
     stage = exchange.staging_folder(directory, old)
-    chosen = choose_extensions(program.load_mail, has_mail(old), program.extensions)
+    chosen = application.choose_extensions(has_mail(old))
     exchange.check_exchangeable(directory, old, [folder for each in chosen for folder in each.folders])
     was_begun = exists(stage / "new")
     saved = stage / exchange.SAVED
@@ -243,7 +240,7 @@ def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -
     try:
         directory.record_folders(folder for each in chosen for folder in each.folders)
         directory.make_folder(saved / MERGE)
-        merged, inventory = _save(directory, old, program, chosen, saved)
+        merged, inventory = _save(directory, old, application, saved, progress)
 
         def check(abilities: Abilities) -> None:
             _check_mail(old, abilities.mail)
@@ -263,14 +260,14 @@ def _saved(directory: DataDirectory, old: Mapping[str, Any], program: Program) -
 
 
 def _save(
-    directory: DataDirectory, old: Mapping[str, Any], program: Program, chosen: Sequence[Extension], saved: Path
+    directory: DataDirectory, old: Mapping[str, Any], application: Application, saved: Path, progress: Progress
 ) -> tuple[list[Merging], Inventory]:
     """Write the backup and the parts to the folder `saved`.
 
     Returns the extensions that have something to merge, and the inventory of what is not merged.
     """
-    machines = MachineSet(program.machines, chosen)
-    with StoppedNode(directory, machines, [old["founder"]], program.features) as state:
+    chosen, machines = application.load(has_mail(old))
+    with StoppedNode(directory, machines, [old["founder"]], application.features) as state:
         if fault := state.examination.data_fault:
             raise StorageRefusal(fault.message, subject=fault.subject, remedy="first run `raftcluster recover`")
         view = state.view()
@@ -296,7 +293,7 @@ def _save(
         try:
             save_and_verify(saved / exchange.BACKUP, pieces_with_files(header, snapshot, kinds, saved))
         except BackupIncomplete as error:
-            program.progress(f"warning: {error.message}")
+            progress(f"warning: {error.message}")
         tables_of, now = state.applier.tables, state.applier.stamp
         with ExitStack() as opened:
             local = LocalStore(opened.enter_context(closing(LocalDatabase(directory.local))))

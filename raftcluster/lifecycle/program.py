@@ -1,4 +1,4 @@
-"""Selection of a node's extensions: the mail extensions, unless the cluster has no mail, plus the application's own."""
+"""The application that runs a node, and the choice of the node's extensions: those for mail, and its own."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from raftcluster.errors import Rejected
 from raftcluster.events.catalogue import CATALOGUE, SEVERITIES
 from raftcluster.extension import AuditTrail, Call, EventKind, Extension, GatedMachine, RecordedFiles
 from raftcluster.internal.arguments import check_not_async, invalid
+from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import CORE_FOLDERS
@@ -37,25 +38,29 @@ _HOOKS: Final = [name for name, value in vars(Extension).items() if callable(val
 
 
 class Application(NamedTuple):
-    """The arguments of `Node.open` that are needed to read a stopped node's data."""
+    """The code that runs a node. The public functions bundle their arguments into this, and pass it on."""
 
     load_mail: LoadMail
     machines: Sequence[StateMachine | Migration] = ()
     extensions: GivenExtensions = ()
     features: Sequence[str] | None = None
 
+    def choose_extensions(self, has_mail: bool) -> list[Extension]:
+        """Return a node's extensions in the order in which they are opened. Raises `Rejected` if one is invalid."""
+        if not isinstance(self.extensions, Iterable):
+            raise invalid("extensions", self.extensions, "give a list of extensions")
+        chosen = [*(self.load_mail() if has_mail else ()), *map(_instance, self.extensions)]
+        _check_unique("name", [each.name for each in chosen])
+        _check_unique("folder", [*_RESERVED_NAMES, *(folder for each in chosen for folder in each.folders)])
+        _check_unique("audit trail", [*_CORE_TRAILS, *(trail.name for each in chosen for trail in each.audit_trails)])
+        _check_unique("recorded files", [kind.name for each in chosen for kind in each.recorded_files])
+        _check_unique("event", [*CATALOGUE, *(kind.name for each in chosen for kind in each.event_kinds)])
+        return chosen
 
-def choose_extensions(load_mail: LoadMail, has_mail: bool, given: GivenExtensions) -> list[Extension]:
-    """Return a node's extensions in the order in which they are opened. Raises `Rejected` if one is invalid."""
-    if not isinstance(given, Iterable):
-        raise invalid("extensions", given, "give a list of extensions")
-    extensions = [*(load_mail() if has_mail else ()), *map(_instance, given)]
-    _check_unique("name", [each.name for each in extensions])
-    _check_unique("folder", [*_RESERVED_NAMES, *(folder for each in extensions for folder in each.folders)])
-    _check_unique("audit trail", [*_CORE_TRAILS, *(trail.name for each in extensions for trail in each.audit_trails)])
-    _check_unique("recorded files", [kind.name for each in extensions for kind in each.recorded_files])
-    _check_unique("event", [*CATALOGUE, *(kind.name for each in extensions for kind in each.event_kinds)])
-    return extensions
+    def load(self, has_mail: bool) -> tuple[list[Extension], MachineSet]:
+        """Return the extensions, and all state machines, with which the data of a stopped node is read."""
+        chosen = self.choose_extensions(has_mail)
+        return chosen, MachineSet(self.machines, chosen)
 
 
 def _instance(given: object) -> Extension:

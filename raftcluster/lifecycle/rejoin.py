@@ -47,9 +47,8 @@ from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.bootstrap import make_offer, wants_firewall
 from raftcluster.lifecycle.examination import Part, examine
-from raftcluster.lifecycle.interruptions import REJOIN, check_finished
 from raftcluster.lifecycle.machine_set import MachineSet
-from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.program import Application, GivenExtensions, LoadMail
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
@@ -69,6 +68,7 @@ from raftcluster.storage.directory import (
     read_object,
 )
 from raftcluster.storage.former_records import FORMER, save_records
+from raftcluster.storage.host_state import REJOIN, State, check_finished, read_state
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
@@ -153,15 +153,16 @@ def rejoin(
         StorageRefusal: The node is running, or a folder that must be set aside is a mount point or a symlink.
         MissingPrivilege: The node has a firewall table, but this user may not use nft.
     """
-    offer = make_offer(load_mail, machines, extensions, features)
+    application = Application(load_mail, machines, extensions, features)
+    offer = make_offer(application)
     address = to_address(address, "address") if address else None
     invitation = None if token is None else Token.parse(str(token))
     with DataDirectory.open(path) as directory:
-        decision = read_object(directory.path / REJOIN)
-        if decision is not None and decision.get(exchange.KEEPS_DATA):
+        if read_state(directory.path) is not State.REJOINING:
             check_finished(directory.path)
+        decision = read_object(directory.path / REJOIN)
         old = exchange.old_node(directory, decision)
-        chosen = choose_extensions(load_mail, has_mail(old), extensions)
+        chosen, everything = application.load(has_mail(old))
         staying = {folder for extension in chosen for folder in extension.folders}
         if decision is None and invitation is not None and _has_just_rejoined(directory, old, invitation):
             confirm_join(directory, address, progress)
@@ -199,7 +200,7 @@ def rejoin(
                     f"warning: {old['name']} is moving to another cluster; data only in its former one is set aside"
                 )
                 if tables := [kind.table for extension in chosen for kind in extension.recorded_files]:
-                    _save_records(directory, old, MachineSet(machines, chosen), tables, progress)
+                    _save_records(directory, old, everything, tables, progress)
             exchange.decide(directory, old)
         exchange.finish(directory, staying)
         if is_resumed:  # The new member may have been removed since the interrupted call.

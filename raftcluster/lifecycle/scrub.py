@@ -24,14 +24,14 @@ from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import replay
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
-from raftcluster.lifecycle.interruptions import check_finished
 from raftcluster.lifecycle.machine_set import MachineSet, checkpoint_features
-from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.program import Application, GivenExtensions, LoadMail
 from raftcluster.lifecycle.stopped_host import refuse_damaged
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.migration import Migration, schemas_after
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.host_state import check_finished
 from raftcluster.storage.image import Image
 from raftcluster.storage.ports import Entry
 from raftcluster.storage.tables import LmdbTableStore
@@ -79,7 +79,7 @@ def scrub(
         directory = stack.enter_context(DataDirectory.open(path))
         check_finished(directory.path)
         node = directory.read_node()
-        everything = MachineSet(machines, choose_extensions(load_mail, has_mail(node), extensions))
+        _, everything = Application(load_mail, machines, extensions).load(has_mail(node))
         examination = examine(directory)
         if _lacks_only_keys(directory, examination):
             log.warning(

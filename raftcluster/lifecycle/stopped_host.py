@@ -30,7 +30,6 @@ from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import UNIT, Launcher, lock_holder
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, read_evidence
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.lifecycle.interruptions import check_finished
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.machine_watch import is_holdup
 from raftcluster.lifecycle.service_file import service_setting
@@ -39,10 +38,10 @@ from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
 from raftcluster.membership.reporting.confirmation import is_removed_by_peers
 from raftcluster.membership.reporting.stored_situation import stored_step
-from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage import disk
-from raftcluster.storage.directory import DataDirectory, archive, check_version, knows_removal
+from raftcluster.storage.directory import DataDirectory, archive, check_version
+from raftcluster.storage.host_state import State, check_finished, read_state
 from raftcluster.transport import sockets
 
 SYSTEMD_TIMEOUT: Final = 1.0
@@ -70,11 +69,10 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
     if is_silent:
         return _hanging(path, error, launcher)
     try:
-        if is_marked(path):
+        if check_finished(path) is State.DESTROYING:
             finish = launcher.run(launcher.me, "destroy", "--this-host")
             cause = f"the node in {path} was destroyed, but its teardown has not finished"
             return simple_step("no-node", cause, finish)
-        check_finished(path)
         if not exists(path / "node.json"):
             return _without_node(path, error, launcher)
         check_version(path)
@@ -98,7 +96,7 @@ def step_instead_of_start(
     That is the case if it was removed, is seriously damaged, or was excluded after a rollback. `node` is the content of
     node.json. `examination` is None if the directory could not be examined.
     """
-    if knows_removal(directory.path):
+    if read_state(directory.path) is State.REMOVED:
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
     if examination and examination.faults.keys() - _OPTIONAL_PARTS.keys():
         return _after_damage(directory, node, examination)
@@ -113,7 +111,7 @@ def refuse_removed(path: Path, *, ask: bool) -> None:
     """Raise `Removed` if the node in `path` was removed. If `ask` is true, also dial the members to find that out."""
     directory = DataDirectory.look(path)
     node = directory.read_node()
-    is_removed = knows_removal(path)
+    is_removed = read_state(path) is State.REMOVED
     if ask and not is_removed:
         with suppress(RaftclusterError):  # A damaged node cannot ask; its start reports the damage.
             is_removed = is_removed_by_peers(directory, node)

@@ -27,8 +27,9 @@ from raftcluster.internal.error_classes import recast
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import CLEARING_ADVICE, Launcher, lock_holder, this_host_command
-from raftcluster.membership.teardown.cleanup import MARKER, is_wiped
+from raftcluster.membership.teardown.cleanup import is_wiped
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
+from raftcluster.storage.host_state import State, read_state
 
 POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
@@ -65,7 +66,7 @@ def follow(
             report = read_progress()
         except (OutcomeUnknown, Unavailable, MissingPrivilege) as error:
             # A node that is tearing itself down writes the marker before it stops.
-            if not exists(socket) and (exists(directory / MARKER) or not exists(directory / "node.json")):
+            if not exists(socket) and read_state(directory) in (State.DESTROYING, State.EMPTY):
                 return last
             if not isinstance(error, NotRunning) or lock_holder(directory):
                 seen = time.monotonic()
@@ -91,7 +92,7 @@ def _unfinished(reason: str, directory: Path, remedy: str) -> InProgress:
 
 def wait_until_unlocked(directory: Path) -> None:
     """Wait until a stopping node has unlocked its directory. A timeout is not an error."""
-    end = time.monotonic() + (TEARDOWN_SECONDS if exists(directory / MARKER) else STOP_SECONDS)
+    end = time.monotonic() + (TEARDOWN_SECONDS if read_state(directory) is State.DESTROYING else STOP_SECONDS)
     while lock_holder(directory) and time.monotonic() < end:
         threading.Event().wait(POLL_SECONDS)
 
@@ -102,16 +103,15 @@ def wait_until_removed(directory: Path) -> bool:
     Raises:
         Rejected: The removal of the data started, but did not finish in time.
     """
-    marker = directory / MARKER
     software_end = time.monotonic() + SOFTWARE_SECONDS
     end = time.monotonic() + TEARDOWN_SECONDS
-    while time.monotonic() < end and (exists(directory / "VERSION") or exists(marker)):
+    while time.monotonic() < end and (exists(directory / "VERSION") or read_state(directory) is State.DESTROYING):
         threading.Event().wait(POLL_SECONDS)
         if not _is_wiped(directory):
             software_end = time.monotonic() + SOFTWARE_SECONDS
         elif time.monotonic() > software_end:
             return False
-    if exists(marker):
+    if read_state(directory) is State.DESTROYING:
         remedy = f"run {this_host_command(directory)}"
         raise recast(
             Rejected("the data directory is not removed yet", subject=str(directory), remedy=remedy), InProgress

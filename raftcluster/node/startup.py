@@ -20,7 +20,6 @@ from raftcluster.internal.system.directory_owner import note_start_by_owner, oth
 from raftcluster.internal.system.eager_imports import resolve_lazy_imports
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.forming.roster import Roster, secret_faults
-from raftcluster.lifecycle.interruptions import check_finished
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import creation
 from raftcluster.membership.joining.node_record import LEFT
@@ -31,6 +30,7 @@ from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.node.arbiter import ARBITER
 from raftcluster.storage import modes
 from raftcluster.storage.directory import STARTED, DataDirectory, has_run
+from raftcluster.storage.host_state import check_finished
 from raftcluster.storage.log import LogStore
 from raftcluster.transport import mint
 

@@ -29,7 +29,7 @@ from raftcluster.internal.system.directory_owner import check_may_run_node
 from raftcluster.internal.system.eager_imports import resolve_own_lazy_imports
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.system.standard_streams import fill_closed_streams
-from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
+from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.last_failure import forget_failure, note_failure, noting_failure
@@ -42,6 +42,7 @@ from raftcluster.server.stoppable import LOOK_SECONDS, EndReason, Stoppable
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.status import NodeStatus, OptionalStatus
+from raftcluster.storage.host_state import State, read_state
 from raftcluster.transport.handover import FormerServer, Handover
 
 if TYPE_CHECKING:
@@ -212,7 +213,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         """Form the cluster of the roster, if the directory is empty. See `Service.form`."""
         check_may_run_node(self._path)
         fill_closed_streams()  # The servers that answer in the meantime are closed while the node runs.
-        if self._roster is None or not is_empty(self._path):
+        if self._roster is None or read_state(self._path) is not State.EMPTY:
             return True
 
         def report(waiting: Waiting) -> None:

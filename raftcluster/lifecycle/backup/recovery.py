@@ -47,9 +47,8 @@ from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.examination import Part, examine
-from raftcluster.lifecycle.interruptions import RECOVER, check_finished
 from raftcluster.lifecycle.machine_set import MachineSet
-from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.program import Application, GivenExtensions, LoadMail
 from raftcluster.lifecycle.stopped_host import refuse_damaged, step_instead_of_start
 from raftcluster.machine import StateMachine
 from raftcluster.membership.changes.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
@@ -75,6 +74,7 @@ from raftcluster.membership.trust.recovery_statement import (
 )
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import REMOVED, DataDirectory, damaged, read_object
+from raftcluster.storage.host_state import RECOVER, check_finished
 from raftcluster.transport.certificates import certificate_hash, key_matches
 
 log = get_logger("raftcluster.backup")
@@ -233,8 +233,7 @@ def preview(
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
         me = node["node_id"]
-        chosen = choose_extensions(load_mail, has_mail(node), extensions)
-        everything = MachineSet(machines, chosen)
+        chosen, everything = Application(load_mail, machines, extensions).load(has_mail(node))
         with _open(directory, node, everything, features) as state:
             view = state.view()
             info = _cluster_info(directory, view)
@@ -315,8 +314,7 @@ def recover(
     """
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
-        chosen = choose_extensions(load_mail, has_mail(node), extensions)
-        everything = MachineSet(machines, chosen)
+        chosen, everything = Application(load_mail, machines, extensions).load(has_mail(node))
         with _open(directory, node, everything, features) as state:
             answering, recovered = _ask_members(directory, state, node)
             if not force and not exists(directory.path / RECOVER):
@@ -326,23 +324,21 @@ def recover(
             return replace(_execute(directory, node, state, decision, chosen, outlet), possible_loss=possible_loss)
 
 
-def known_members(directory: DataDirectory, machines: MachineSet, features: Sequence[str] | None) -> set[str]:
+def known_members(directory: DataDirectory, application: Application) -> set[str]:
     """Return the ids of all present and former members in the node's state. Raises the storage errors of `preview`."""
-    with _open(directory, directory.read_node(), machines, features) as state:
+    node = directory.read_node()
+    _, machines = application.load(has_mail(node))
+    with _open(directory, node, machines, application.features) as state:
         return set(state.view().members)
 
 
 def continue_alone(
-    directory: DataDirectory,
-    marker: LeaveMarker,
-    machines: Sequence[StateMachine | Migration],
-    extensions: Sequence[Extension],
-    features: Sequence[str] | None,
-    system_log: SystemLog | None,
+    directory: DataDirectory, marker: LeaveMarker, application: Application, system_log: SystemLog | None
 ) -> None:
     """Turn a node that leaves its cluster into a cluster of one, or finish doing so. Raises the errors of `recover`."""
     node = directory.read_node()
-    with _open(directory, node, MachineSet(machines, extensions), features) as state:
+    extensions, machines = application.load(has_mail(node))
+    with _open(directory, node, machines, application.features) as state:
         decision = _stored_decision(directory.path / RECOVER)
         if decision is None:
             decision = _new_decision(directory, node, state, [marker.author, marker.reason]) | {LEFT: marker.event_id}

@@ -33,7 +33,7 @@ from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.system.directory_owner import as_owner
-from raftcluster.internal.system.file_status import exists, is_dir, path_within
+from raftcluster.internal.system.file_status import is_dir, path_within
 from raftcluster.internal.system.launcher import Launcher, lock_holder, reuse_command
 from raftcluster.internal.system.volumes import mount_points
 from raftcluster.internal.throttling.progress import occasionally
@@ -43,10 +43,9 @@ from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, summarize
 from raftcluster.lifecycle.backup.offline import StoppedNode, wait_for_write
 from raftcluster.lifecycle.bootstrap import check_volume, firewall_record, own_addresses
-from raftcluster.lifecycle.interruptions import RESTORE
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.own_name import name_among
-from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.program import Application, GivenExtensions, LoadMail
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.creation import first_generation
@@ -59,6 +58,7 @@ from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import STARTED, DataDirectory, sync_directory
+from raftcluster.storage.host_state import RESTORE, State, read_state
 from raftcluster.storage.ports import Chunk
 from raftcluster.storage.tables import LmdbTableStore
 from raftcluster.transport.handshake import NAME_THE_APP
@@ -156,8 +156,7 @@ def restore(
     check_name(node)
     check_address(*advertise)
     mail = all(machine.name in summary.schema for extension in load_mail() for machine in extension.machines)
-    chosen = choose_extensions(load_mail, mail, extensions)
-    everything = MachineSet(machines, chosen)
+    chosen, everything = Application(load_mail, machines, extensions).load(mail)
     kinds = {kind.name: kind for each in chosen for kind in each.recorded_files}
     _check(summary, product, everything, features)
     if unknown := sorted(summary.files.keys() - kinds.keys()):
@@ -228,7 +227,7 @@ def restore(
 def _begin_directory(path: Path, backup: Path) -> DataDirectory:
     """Open a new data directory, or one left unfinished by an earlier restore."""
     try:
-        return DataDirectory.begin(path, lambda root: exists(root / RESTORE))
+        return DataDirectory.begin(path, lambda root: read_state(root) is State.RESTORING)
     except StorageRefusal as error:
         if os.path.exists(path / "VERSION") or path_within(backup, path) is not None:
             error.remedy = _how_to_make_room(Path(os.path.abspath(path)), backup)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 import random
 import secrets
 import time
@@ -36,14 +35,13 @@ from raftcluster.lifecycle.forming import protocol
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, FormingAnswer, Question
 from raftcluster.lifecycle.forming.roster import Roster, check_secret_is_private
-from raftcluster.lifecycle.interruptions import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.own_name import named_like_this_host
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
 from raftcluster.membership.reporting.two_hosts import two_hosts_note
-from raftcluster.membership.teardown.cleanup import MARKER
 from raftcluster.membership.teardown.tombstone import Archive, find_tombstone
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import DataDirectory, archive, read_object
+from raftcluster.storage.host_state import State, read_state
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import make_request, new_key
 from raftcluster.transport.handshake import JOIN, NO_CLUSTER
@@ -70,13 +68,6 @@ log = get_logger("raftcluster.forming")
 REASON: Final = "formed from the list of peers"
 _FOR_HOSTS: Final = "waiting for other hosts"
 _FOR_NAME: Final = "waiting until its name and its address agree"
-_NODE_FILES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
-"""Files that indicate a node, even a damaged one, or an operation that must be completed."""
-
-
-def is_empty(path: Path) -> bool:
-    """Return True if the directory has no node. Leftovers of an interrupted `init` or `join` are ignored."""
-    return not any(os.path.lexists(path / name) for name in _NODE_FILES)
 
 
 class Waiting(NamedTuple):
@@ -142,7 +133,7 @@ class EmptyHost:
         bootstrap.check_volume(path, listen)
         check_secret_is_private(roster)
         self._adopt_entry(name, listen)
-        DataDirectory.begin(path, is_empty).close()
+        DataDirectory.begin(path, _is_empty).close()
         if not self._destroyed_reason():
             mark.note_roster()
         # TLS needs a certificate. This one need not be trusted, because the forming protocol's HMACs cover it.
@@ -157,7 +148,7 @@ class EmptyHost:
             Refusal: This host's disk, port or firewall failed. Faults on other hosts are waited out.
         """
         try:
-            while is_empty(self._path):
+            while _is_empty(self._path):
                 with self._answering():
                     step = self._wait_for_step()
                 if step is None:
@@ -192,7 +183,7 @@ class EmptyHost:
         """
         first = next(iter(self._roster.hosts))
         while not self._is_stopped():
-            if not is_empty(self._path):  # Its volume was mounted, or a backup was restored.
+            if not _is_empty(self._path):  # Its volume was mounted, or a backup was restored.
                 return lambda: None
             self._pause = limits.FORMING_SECONDS
             try:
@@ -408,7 +399,7 @@ class EmptyHost:
         if question.listing != self._question.listing:
             kinds = "with mail there, and without here" if self._roster.mail else "without mail there, and with here"
             return FormingAnswer(WAIT, f"the cluster is configured {kinds} (give --no-mail to every host, or to none)")
-        if not is_empty(self._path):
+        if not _is_empty(self._path):
             return FormingAnswer(WAIT, "its data directory has just been initialized")
         blocker = self._blocker
         reason = self._reason_not_to_found() if blocker is None else blocker.text
@@ -448,3 +439,7 @@ class EmptyHost:
         if self._nft is not None and self._table is not None:
             self._nft.apply(self._table.removal())
             self._table = None
+
+
+def _is_empty(path: Path) -> bool:
+    return read_state(path) is State.EMPTY

@@ -72,21 +72,19 @@ from raftcluster.membership.reporting.confirmation import confirm_join
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.state.records import SCHEMA, rejected
 from raftcluster.membership.state.tables import check_address, check_name
-from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.migration import targets
 from raftcluster.storage.directory import (
-    TEARDOWN_MARKER,
     DataDirectory,
     damaged,
-    knows_removal,
     open_file,
     read_object,
     refusals,
 )
+from raftcluster.storage.host_state import State, read_state
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import (
     Token,
@@ -414,7 +412,7 @@ def _earlier_result(path: Path, arguments: list[Value]) -> Joined | None:
     node = read_object(path / "node.json") if is_dir(path) else None
     if node is None or node.get(JOINED_WITH) != arguments or exists(path / "join.json"):
         return None
-    if knows_removal(path) or exists(path / TEARDOWN_MARKER):
+    if read_state(path) in (State.REMOVED, State.DESTROYING):
         return None
     return stored_result(path, node)
 
@@ -433,7 +431,7 @@ def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:
     try:
         return DataDirectory.begin(path, lambda root: exists(root / "join.json"))
     except StorageRefusal as error:
-        if os.path.exists(Path(path, "node.json")) and not (knows_removal(Path(path)) or is_marked(path)):
+        if os.path.exists(Path(path, "node.json")) and read_state(path) is State.MEMBER:
             error.remedy = f"stop the node in {path} and add --keep-data, or delete it with {reuse_command(path)}"
         raise
 

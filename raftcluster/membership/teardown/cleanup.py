@@ -29,7 +29,6 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.errors import StorageRefusal
 from raftcluster.internal import failpoints
 from raftcluster.internal.system.file_status import exists, is_dir, is_symlink
 from raftcluster.storage.directory import (
@@ -42,9 +41,9 @@ from raftcluster.storage.directory import (
     damaged,
     node_names,
     read_object,
-    refusals,
     sync_directory,
 )
+from raftcluster.storage.host_state import State, read_state
 
 MARKER: Final = TEARDOWN_MARKER
 _REMOVED_FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "tables", "log", "local")
@@ -74,28 +73,10 @@ def mark(directory: DataDirectory, event_id: str, software: str = "", node: Mapp
     directory.write(MARKER, TeardownMarker(event_id, dict(node or directory.read_node()), before, software).pack())
 
 
-def is_marked(path: str | os.PathLike[str]) -> bool:
-    """Return True if the teardown of the directory has begun, so that no node may start from it."""
-    with refusals(Path(path)):
-        return exists(Path(path) / MARKER)
-
-
-def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
-    """Read the teardown marker. Raises `StorageFailed` if it is damaged, and `StorageRefusal` if there is none."""
-    marker = find_marker(path)
-    if marker is None:
-        raise StorageRefusal(
-            "the directory is not marked as destroyed",
-            subject=str(path),
-            remedy=f"specify the directory of a destroyed node in place of {path}",
-        )
-    return marker
-
-
 def find_marker(path: str | os.PathLike[str]) -> TeardownMarker | None:
-    """Like `read_marker`, but return None if there is no marker, as when another process has just finished."""
+    """Return the teardown marker, or None if there is none. Raises `StorageFailed` if it is damaged."""
     file = Path(path) / MARKER
-    content = read_object(file) if is_marked(path) else None
+    content = read_object(file) if read_state(path) is State.DESTROYING else None
     if content is None:
         return None
     content = {"software": "", **content}
@@ -122,12 +103,6 @@ def mark_leaving(directory: DataDirectory, event_id: str, author: str, reason: s
     marker = LeaveMarker(event_id, directory.read_node()["cluster_id"], author, reason)
     directory.write(LEAVE, json.dumps(asdict(marker), indent=2, sort_keys=True).encode())
     return marker
-
-
-def is_leaving(path: str | os.PathLike[str]) -> bool:
-    """Return True if the directory has a `LeaveMarker`."""
-    with refusals(Path(path)):
-        return exists(Path(path) / LEAVE)
 
 
 def find_leave_marker(path: Path) -> LeaveMarker | None:
@@ -160,9 +135,8 @@ def wipe(
     `OSError`.
     """
     root = Path(path)
-    if not is_marked(root):
+    if (marker := find_marker(root)) is None:
         return
-    before = read_marker(root).before
     other_names = node_names(root).difference(_REMOVED_FIRST, [EXTENSION_FOLDERS])
     for name in (*_REMOVED_FIRST, *sorted(other_names), EXTENSION_FOLDERS):  # A resumed teardown needs that file.
         failpoints.reach("destroy.wipe")
@@ -178,13 +152,13 @@ def wipe(
     if stay_marked:
         return
     on_finished()
-    if read_marker(root).software:
+    if marker.software:
         return  # The marker stays for the script that removes the software as root.
     failpoints.reach("destroy.wipe.marker")
     (root / MARKER).unlink()
     sync_directory(root)
     failpoints.reach("destroy.wipe.directory")
-    _restore(root, before)
+    _restore(root, marker.before)
     failpoints.reach("destroy.wipe.after")
 
 
