@@ -207,8 +207,8 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     "--marks",
     type=click.Path(),
     metavar="DIR",
-    help="With --peers: folder for the file that records that this host was a member. Choose a folder on a different "
-    "volume from the data directory.",
+    help="With --peers or --standalone: folder for the file that records that this host was a member. Choose a folder "
+    "on a different volume from the data directory.",
     show_default="beside the data directory",
 )
 @_option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
@@ -269,11 +269,10 @@ def serve(
     log = logging.getLogger("raftcluster.service")
     settings |= prepare_process(data_directory(), app)
     _report_mistaken_variables(settings, log)
-    founding = {"mail": not no_mail, "firewall": wants_firewall is not False}
     if standalone:
-        settings["standalone"] = _standalone(settings, listen, advertise, **founding)
+        settings["standalone"] = _standalone(settings, listen, advertise, mail=not no_mail, firewall=wants_firewall)
     else:
-        settings["roster"] = _roster(settings, listen, **founding)
+        settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
     if no_mail and settings.get("roster") is None:
         raftcluster.existing_node(data_directory(), mail=False)  # --no-mail cannot remove mail from a cluster.
     if settings["workers"] is None:  # `Service` has the default, and would take None for "no socket".
@@ -387,7 +386,7 @@ def _standalone(
     advertise: tuple[str, int] | None,
     *,
     mail: bool,
-    firewall: bool,
+    firewall: bool | None,
 ) -> raftcluster.Standalone:
     """Remove the options for forming a cluster from `settings`, and return their `Standalone`."""
     name, node, *of_roster = map(settings.pop, ("name", "node", "peers", "observers", "secret_file"))

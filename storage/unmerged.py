@@ -1,6 +1,7 @@
 """The data that a host has brought from its former cluster, as long as it is not merged into its new cluster.
 
     merge/FORMER-CLUSTER-ID/NUMBER-EXTENSION    a part: the SHA-256 digest of the rest, and a list of batches
+    merge/NODE-ID/NUMBER-EXTENSION              likewise, with the files to delete after the node has left a cluster
 
 A part is deleted once the cluster has committed its batches, so the folder is also the record of what is left to do.
 The parts of all extensions are numbered alike and merged in turns, so that a small table does not wait for a large one.
@@ -25,8 +26,8 @@ PART_BYTES: Final = 1 * MIB
 _DIGEST_BYTES: Final = 32
 
 
-def write_parts(folder: Path, extension: str, batches: Iterable[Value]) -> bool:
-    """Store an extension's batches durably in `folder`, and return True if there were any. Raises storage errors."""
+def write_parts(folder: Path, extension: str, batches: Iterable[Value]) -> None:
+    """Store an extension's batches durably in `folder`. Raises storage errors."""
     number = 0
     part: list[bytes] = []
     size = 0
@@ -40,7 +41,11 @@ def write_parts(folder: Path, extension: str, batches: Iterable[Value]) -> bool:
             size = 0
     if part:
         _write_part(folder / f"{number:08}-{extension}", part)
-    return bool(number or part)
+
+
+def read_extensions(folder: Path) -> set[str]:
+    """Return the names of the extensions that have parts in `folder`."""
+    return {file.name.partition("-")[2] for file in folder.glob("[0-9]*")}
 
 
 def _write_part(file: Path, part: Sequence[bytes]) -> None:

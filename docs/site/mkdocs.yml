@@ -140,5 +140,6 @@ nav:
       - repository/tests/REQUIREMENTS.md
       - repository/raftcluster/README.md
       - contributing/architecture.md
+      - contributing/life-cycle.md
       - contributing/greylist-rules.md
       - contributing/compatibility.md

@@ -135,9 +135,18 @@ class ClusterSteps:
             # An interrupted join may have used the token, with which only that join can go on.
             if not self._has_begun_to_join():
                 join(dry_run=True, progress=lambda text: None)
-            return self._restarter.restart(join)
+            return self._restart_to_join(join, notes)
 
         return notes.with_result(self._restarter.take(step))
+
+    def _restart_to_join(self, join: Callable[[], joining.Joined], notes: _Notes) -> joining.Joined:
+        """Save the host's data while its node still decides mail, by its own table. Then restart it for `join`."""
+        self._restarter.handover.begin_restart()
+        try:
+            self._node.save_for_join(notes.add)
+        except Exception as error:  # noqa: BLE001 - The node must be restarted, and `join` then tries again.
+            log_progress(f"the data cannot be saved before the node stops: {error}")
+        return self._restarter.restart(join)
 
     def _preview(self, join: Callable[..., joining.Joined]) -> joining.Joined:
         """Make a dry run. A wizard repeats it along with an interrupted join, which may have used the token."""
@@ -179,7 +188,7 @@ class ClusterSteps:
                 if joined is not None or not self._has_begun_to_join():
                     text = "these certificates answer no open request of this host"
                     raise rejected("wrong-bundle", text, subject=self._node.api.name, remedy="make a new request")
-                return self._restarter.restart(partial(self._directory.import_bundle, folder, notes.add))
+                return self._restart_to_join(partial(self._directory.import_bundle, folder, notes.add), notes)
 
         return notes.with_result(self._restarter.take(step))
 
@@ -191,7 +200,7 @@ class ClusterSteps:
 
     def _has_begun_to_join(self) -> bool:
         node = self._node
-        return exists(exchange.staging_folder(node.directory, node.metadata))
+        return exists(exchange.staging_folder(node.directory, node.metadata) / "new")
 
     def _check_alone(self) -> None:
         view, _ = read_own_view(self._node)

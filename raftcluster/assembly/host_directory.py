@@ -5,6 +5,8 @@ from __future__ import annotations
 __lazy_modules__ = [
     "raftcluster.assembly",
     "raftcluster.lifecycle",
+    "raftcluster.lifecycle.firewall_choice",
+    "raftcluster.lifecycle.forming.mark",
     "raftcluster.lifecycle.readdress",
     "raftcluster.lifecycle.standalone",
     "raftcluster.membership.joining.join",
@@ -13,19 +15,22 @@ __lazy_modules__ = [
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, Unpack
+from typing import Any, Final
 
 from raftcluster.assembly import operations
-from raftcluster.assembly.node import NodeSettings
-from raftcluster.errors import Rejected
+from raftcluster.assembly.node import Node, NodeSettings
+from raftcluster.errors import Rejected, StorageRefusal
 from raftcluster.internal.arguments import to_address
+from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle import bootstrap, host_teardown, leaving, teardown_watch
+from raftcluster.lifecycle.firewall_choice import set_firewall
+from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.program import Application
 from raftcluster.lifecycle.readdress import readdress
 from raftcluster.lifecycle.resumption import resume
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.membership.joining.join import Joined, JoinRequestFile
-from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.joining.node_record import LEFT, has_mail
 from raftcluster.node.firewall_rules import former_hosts
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.host_state import State, check_finished
@@ -38,23 +43,30 @@ class HostDirectory:
     """A service's data directory. The methods need a stopped node, unless they say otherwise."""
 
     def __init__(
-        self, path: Path, standalone: Standalone | None, product: str, **settings: Unpack[NodeSettings]
+        self,
+        path: Path,
+        standalone: Standalone | None,
+        product: str,
+        marks: str | os.PathLike[str] | None,
+        settings: NodeSettings,
     ) -> None:
         self.path = path
         self.standalone = standalone
         self._product = product
-        self._is_arbiter = bool(settings.get("arbiter"))
+        self.mark = None if standalone is None else Mark(path, marks, is_standalone=True)
+        self._settings = settings
         self._application = Application(
             operations.load_mail, settings.get("machines", ()), settings.get("extensions", ()), settings.get("features")
         )
 
     def prepare(self) -> None:
-        """With `standalone`, make the directory ready for a start: create its node, or finish its return."""
-        if (host := self.standalone) is None:
+        """With `standalone`, make the directory ready for a start: give it a node that fits those settings."""
+        if (host := self.standalone) is None or self.mark is None:
             return
         has_left = resume(self.path, self._application) is State.LEAVING
         state = check_finished(self.path)
         if state in (State.EMPTY, State.DESTROYING):
+            self.mark.check_may_start_alone()
             listen, advertise = self._addresses(host, host.node, is_open=False)
             bootstrap.init(
                 self.path,
@@ -65,12 +77,38 @@ class HostDirectory:
                 mail=host.mail,
                 product=self._product,
                 realm=host.realm,
-                firewall=host.firewall,
+                firewall=host.firewall is not False,
             )
         if has_left or state is State.REMOVED:
             self.go_on_alone()
-        else:
-            self.set_port(is_open=not self.is_port_closed())  # The host's address may have changed.
+        node = leaving.read_node(self.path)
+        is_alone = not leaving.has_other_members(self.path)
+        self._check_own_cluster(host, node)
+        if host.firewall is not None:
+            set_firewall(self.path, host.firewall)
+        self.set_port(is_open=not self.is_port_closed(), name=host.node if is_alone else node["name"])
+        if is_alone and node["name"] != host.node:
+            self._rename(host.node)
+        self.mark.write(is_alone=is_alone)
+
+    def _check_own_cluster(self, host: Standalone, node: Mapping[str, Any]) -> None:
+        """Refuse the settings that differ from those of the host's own cluster, and cannot be changed there."""
+        if node["founder"] != node["node_id"] or node.keys() & {LEFT, "restored_from", "recovered_from"}:
+            return  # Its data is that of another cluster, which has decided all this.
+        stored = {"cluster": node["cluster"], "mail": has_mail(node), "realm": node.get("realm")}
+        for name, value in stored.items():
+            if (wanted := getattr(host, name)) != value and None not in (wanted, value):
+                text = f"this host's cluster was created with {name}={value!r}, which cannot be changed to {wanted!r}"
+                remedy = f"keep that setting, or delete the node and its data with {this_host_command(self.path)}"
+                raise StorageRefusal(text, subject=str(self.path), remedy=remedy)
+
+    def _rename(self, name: str) -> None:
+        """Rename the only member. A name is replicated, and takes effect at a start, so the node runs briefly."""
+        quiet: NodeSettings = {**self._settings, "quarantine": None, "alarm_command": None}
+        with Node.open(self.path, product=self._product, **quiet) as node:
+            node.members.rename(node.members.get(node.id).name, name, reason="the host's settings have changed")
+        with DataDirectory.open(self.path) as directory:  # The node may have stopped before it has stored the name.
+            directory.update_node(name=name)
 
     def cluster_id(self) -> str | None:
         """Return the id of the node's cluster, or None if there is no node. It may be running."""
@@ -89,10 +127,10 @@ class HostDirectory:
         """Return True if the node has to move before other hosts can reach it. It may be running."""
         return self.can_close_port and bootstrap.is_loopback(leaving.read_node(self.path)["listen"][0])
 
-    def set_port(self, *, is_open: bool) -> None:
+    def set_port(self, *, is_open: bool, name: str = "") -> None:
         """With `standalone`, move the node to the address for other hosts, or back to loopback."""
         if self.standalone is not None:
-            name = leaving.read_node(self.path)["name"]
+            name = name or leaving.read_node(self.path)["name"]
             readdress(self.path, *self._addresses(self.standalone, name, is_open=is_open), check=True)
 
     def _addresses(self, host: Standalone, name: str, *, is_open: bool) -> tuple[Address, Address]:
@@ -133,13 +171,16 @@ class HostDirectory:
         elif "listen" in options or "advertise" in options:
             text = "the addresses of a standalone host are settings of its service"
             raise Rejected(text, subject="listen", remedy="change them there")
+        elif host.firewall not in (None, options.get("firewall", host.firewall)):  # The next start would undo that.
+            text = "the firewall of a standalone host is a setting of its service"
+            raise Rejected(text, subject="firewall", remedy="change it there")
         else:
             own |= {"node": host.node, "listen": host.listen, "advertise": host.advertise, "realm": host.realm}
         return {**own, **options, **self._code(), "keep_data": True}
 
     def join(self, member: Mapping[str, Any], **given: Any) -> Joined:
         """Call `raftcluster.join`. `member` is the result of `new_member`."""
-        return operations.join(self.path, **{"arbiter": self._is_arbiter, **member, **given})
+        return operations.join(self.path, **{"arbiter": bool(self._settings.get("arbiter")), **member, **given})
 
     def request_certificate(
         self, member: Mapping[str, Any], file: Path, progress: Callable[[str], None]

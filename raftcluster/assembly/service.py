@@ -29,7 +29,7 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.app import expands_app
-from raftcluster.lifecycle.forming.mark import MarkAlarm
+from raftcluster.lifecycle.forming.mark import MarkKeeper
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.node.backend import NodeBackend
 from raftcluster.server.service import CoreService
@@ -96,9 +96,9 @@ class Service(CoreService[Node]):
             read_group: A group that may read the status.
             change_group: A group that may also change the configuration and the greylist.
             web: The address of the status page and the metrics; None for no web server.
-            marks: With a `roster`, the folder for the marker file that records that this host was a member, and keeps
-                it from founding a second cluster. It should not be on the same volume as `path`. With None, the file is
-                placed next to `path`.
+            marks: With a `roster` or `standalone`, the folder for the marker file that records that this host was a
+                member, and keeps it from founding a second cluster. It should not be on the same volume as `path`. With
+                None, the file is placed next to `path`.
             product: As for `Node.open`.
             notify: Notify systemd when the service has started.
             dedicated: The process runs nothing else, so tune malloc, the garbage collector and the open-file limit.
@@ -160,7 +160,7 @@ class Service(CoreService[Node]):
             dedicated=dedicated,
             give_up_vote=give_up_vote,
         )
-        self._directory = HostDirectory(self._path.absolute(), standalone, product, **settings)
+        self._directory = HostDirectory(self._path.absolute(), standalone, product, marks, settings)
         self._may_restart = standalone is not None
         self._restarter: Restarter | None = None
 
@@ -211,8 +211,8 @@ class Service(CoreService[Node]):
 
     def _open_node(self) -> Node:
         extensions = self._extensions
-        if self._mark is not None and self._mark.failure:
-            extensions = [*extensions, MarkAlarm(self._mark.failure)]
+        if (mark := self._mark or self._directory.mark) is not None:
+            extensions = [*extensions, MarkKeeper(mark)]
         ready_seconds = 0 if self._handover.is_restarting else self._ready_seconds
         node = self._open(extensions=extensions, ready_seconds=ready_seconds)
         backend = NodeBackend.of(node)

@@ -44,7 +44,7 @@ def read_inventory(
 def read_running(host: Host, machines: MachineSet, extensions: Iterable[object]) -> Inventory:
     """Return the inventory of the running node `host`, without holding up its tick thread for more than a page."""
     time = host.query("cluster", lambda tables, now: now)
-    return read_inventory(lambda machine: _RunningTables(host, machine), time, machines, extensions)
+    return read_inventory(lambda machine: RunningTables(host, machine), time, machines, extensions)
 
 
 def _items(
@@ -78,7 +78,7 @@ def _row_digests(machine: StateMachine, tables: ReadTables, time: int) -> Iterat
                 yield hashlib.sha256(pack([table, key, row])).digest()
 
 
-class _RunningTables:
+class RunningTables:
     """The `ReadTables` of a running node's state machine, in which each read is a query of its own."""
 
     def __init__(self, host: Host, machine: str) -> None:

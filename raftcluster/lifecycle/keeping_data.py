@@ -8,6 +8,9 @@
 Until step 3, the old node can be started as if nothing had happened. It may then accept more mail, so each attempt
 saves the state again. Whatever can be refused is refused before step 2, which uses up the invitation. If step 3 is
 interrupted, the node's next start completes it.
+
+Step 1 takes as long as the data demands. So a service takes it before it stops its node (`save_ahead`), and the stopped
+node uses that result if its log has not grown since.
 """
 
 from __future__ import annotations
@@ -27,12 +30,14 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Final
 
+from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import BackupIncomplete, NotRunning, RaftclusterError, Rejected, StorageRefusal
-from raftcluster.extension import RecordedFiles
+from raftcluster.extension import Extension, RecordedFiles
 from raftcluster.internal.merging import Merging
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
@@ -41,9 +46,10 @@ from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
 from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
-from raftcluster.lifecycle.inventory import read_inventory
+from raftcluster.lifecycle.inventory import RunningTables, read_inventory
 from raftcluster.lifecycle.program import Application
 from raftcluster.lifecycle.running_node import ask_running
+from raftcluster.machine import ReadTables
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.comparison import Comparison, Inventory
 from raftcluster.membership.joining.join import Abilities, Joined
@@ -54,8 +60,11 @@ from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import MERGE, DataDirectory, read_object, refusals
 from raftcluster.storage.host_state import State, check_finished, read_state
 from raftcluster.storage.local import LocalDatabase, LocalStore
-from raftcluster.storage.unmerged import write_parts
+from raftcluster.storage.unmerged import read_extensions, write_parts
 from raftcluster.transport.handshake import NAME_THE_APP
+
+_SAVED_AT: Final = "position.json"
+"""File in the folder of the saved state, written last, with the index of the last log entry that it includes."""
 
 type Check = Callable[[Abilities], None]
 """Raises an error if a cluster with these abilities cannot take the host's data."""
@@ -236,11 +245,11 @@ def _saved(
     exchange.check_exchangeable(directory, old, [folder for each in chosen for folder in each.folders])
     was_begun = exists(stage / "new")
     saved = stage / exchange.SAVED
-    shutil.rmtree(saved, ignore_errors=True)
     try:
         directory.record_folders(folder for each in chosen for folder in each.folders)
-        directory.make_folder(saved / MERGE)
-        merged, inventory = _save(directory, old, application, saved, progress)
+        inventory = _save_stopped(directory, old, application, saved, progress)
+        names = read_extensions(saved / MERGE)
+        merged = [each for each in chosen if isinstance(each, Merging) and each.name in names]
 
         def check(abilities: Abilities) -> None:
             _check_mail(old, abilities.mail)
@@ -254,28 +263,49 @@ def _saved(
 
         yield check, inventory
     except BaseException as error:
+        (saved / _SAVED_AT).unlink(missing_ok=True)  # It must not outlast what it describes.
         is_untouched = not exists(stage / "new") or (not was_begun and isinstance(error, Rejected))
         shutil.rmtree(stage if is_untouched else saved, ignore_errors=True)
         raise
 
 
-def _save(
-    directory: DataDirectory, old: Mapping[str, Any], application: Application, saved: Path, progress: Progress
-) -> tuple[list[Merging], Inventory]:
-    """Write the backup and the parts to the folder `saved`.
+def save_ahead(
+    directory: DataDirectory,
+    runtime: Runtime,
+    local: LocalStore,
+    extensions: Iterable[Extension],
+    backup: Callable[[], Iterator[bytes]],
+    progress: Progress,
+) -> None:
+    """Take step 1 on a running node, which refuses changes from now on, and must be restarted."""
+    runtime.replica.suspend("this host is joining a cluster")
+    runtime.propose("cluster", ["mark"])  # This waits for the commands that are under way.
+    index = runtime.applied_index()
+    now = runtime.query("cluster", lambda tables, now: now)
+    saved = exchange.staging_folder(directory, directory.read_node()) / exchange.SAVED
+    with refusals(saved):
+        _save(directory, saved, backup(), extensions, partial(RunningTables, runtime), now, local, progress)
+    directory.write(str(saved.relative_to(directory.path) / _SAVED_AT), json.dumps({"index": index}).encode())
 
-    Returns the extensions that have something to merge, and the inventory of what is not merged.
-    """
+
+def _save_stopped(
+    directory: DataDirectory, old: Mapping[str, Any], application: Application, saved: Path, progress: Progress
+) -> Inventory:
+    """Take step 1 on the stopped node, unless that is done. Return the inventory of what is not merged."""
     chosen, machines = application.load(has_mail(old))
     with StoppedNode(directory, machines, [old["founder"]], application.features) as state:
         if fault := state.examination.data_fault:
             raise StorageRefusal(fault.message, subject=fault.subject, remedy="first run `raftcluster recover`")
         view = state.view()
         if (info := view.info) is None:  # The node has never run.
-            return [], {}
+            return {}
         _check_alone(
             directory.path, old, [each.name for each in view.live().values() if each.node_id != old["node_id"]]
         )
+        tables_of, now = state.applier.tables, state.applier.stamp
+        inventory = read_inventory(tables_of, now, machines, chosen)
+        if read_object(saved / _SAVED_AT) == {"index": state.last[0]}:
+            return inventory
         snapshot = state.snapshot()
         header = BackupHeader(
             info.cluster_id,
@@ -290,20 +320,32 @@ def _save(
             int(time.time()),
         )
         kinds = [_StoredFiles(kind, directory.path) for each in chosen for kind in each.recorded_files]
-        try:
-            save_and_verify(saved / exchange.BACKUP, pieces_with_files(header, snapshot, kinds, saved))
-        except BackupIncomplete as error:
-            progress(f"warning: {error.message}")
-        tables_of, now = state.applier.tables, state.applier.stamp
-        with ExitStack() as opened:
-            local = LocalStore(opened.enter_context(closing(LocalDatabase(directory.local))))
-            merged: list[Merging] = [
-                each
-                for each in chosen
-                if isinstance(each, Merging)
-                and write_parts(saved / MERGE, each.name, each.batches_to_merge(tables_of, now, local))
-            ]
-        return merged, read_inventory(tables_of, now, machines, chosen)
+        backup = pieces_with_files(header, snapshot, kinds, saved)
+        with closing(LocalDatabase(directory.local)) as database:
+            _save(directory, saved, backup, chosen, tables_of, now, LocalStore(database), progress)
+        return inventory
+
+
+def _save(
+    directory: DataDirectory,
+    saved: Path,
+    backup: Iterator[bytes],
+    extensions: Iterable[Extension],
+    tables_of: Callable[[str], ReadTables],
+    now: int,
+    local: LocalStore,
+    progress: Progress,
+) -> None:
+    """Replace the folder `saved` with one that has the backup and the parts."""
+    shutil.rmtree(saved, ignore_errors=True)
+    directory.make_folder(saved / MERGE)
+    try:
+        save_and_verify(saved / exchange.BACKUP, backup)
+    except BackupIncomplete as error:
+        progress(f"warning: {error.message}")
+    for each in extensions:
+        if isinstance(each, Merging):
+            write_parts(saved / MERGE, each.name, each.batches_to_merge(tables_of, now, local))
 
 
 def _decide(directory: DataDirectory, old: Mapping[str, Any], replaced: Mapping[str, Sequence[str]]) -> None:

@@ -13,7 +13,10 @@ class Standalone:
 
     A standalone host is a cluster of one that listens on loopback. The service creates it if the data directory is
     empty, and returns to it with the data when the host is removed or its cluster is dismantled. `Client.cluster` has
-    the steps in between.
+    the steps in between. If the host was a member and its directory is empty, the service refuses to start.
+
+    The addresses and `firewall` apply at every start, and `node` at every start at which the host is alone. `cluster`,
+    `mail` and `realm` cannot be changed, so the service refuses other values than it has created its cluster with.
 
     Raises:
         Rejected: An address is malformed.
@@ -23,15 +26,18 @@ class Standalone:
     cluster: str
     """The name of a cluster that this host forms."""
     node: str
-    """The name of this host, under which it must be invited."""
+    """The name of this host, under which it must be invited. A member changes its name by `members.rename`."""
     listen: tuple[str, int] | str
     """The address to listen on for other hosts. It is open only while one of them needs it."""
     advertise: tuple[str, int] | str | None = None
     """The address at which the other hosts reach this one, as for `init`."""
     mail: bool = True
     """As for `init`."""
-    firewall: bool = True
-    """As for `init`. The service needs `CAP_NET_ADMIN` from its first invitation or join."""
+    firewall: bool | None = None
+    """As for `set_firewall`. None leaves it as it is, which is on for a new node.
+
+    With the firewall, the service needs `CAP_NET_ADMIN` from its first invitation or join.
+    """
     realm: str | None = None
     """As for `init`."""
 

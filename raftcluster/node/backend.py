@@ -58,6 +58,8 @@ class NodeBackend:
     """Returns a count of a state machine's changes. The sockets cache answers while it stays the same."""
     backup_content: Callable[..., Iterator[bytes]]
     bury: Callable[..., str]
+    save_for_join: Callable[[Callable[[str], None]], None]
+    """See `keeping_data.save_ahead`. The argument receives warnings."""
     teardown_thread: Callable[[], threading.Thread | None]
     verification_steps: Callable[[float], Iterator[str | VerificationReport]]
     wait_for_merge: Callable[[], object]

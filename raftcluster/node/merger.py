@@ -16,6 +16,8 @@ from raftcluster.storage.unmerged import is_merging, read_part, remove_part, unm
 
 MERGE_SECONDS: Final = 5.0
 """How long `Node.open` waits for the merge. A large greylist takes longer, and must not keep the host from serving."""
+AWAITED_PARTS: Final = 4
+"""The most parts for which mail waits after a join. They have about 30,000 triplets, and take under a second."""
 RETRY_SECONDS: Final = 0.1
 
 log = get_queued_logger("raftcluster.node")
@@ -31,6 +33,11 @@ class Merger(Background):
         super().__init__("merger", is_needed=is_merging(root))
         self._root = root
         self._extensions = {each.name: each for each in extensions if isinstance(each, Merging)}
+
+    def wait_if_brief(self) -> None:
+        """Wait for a small merge, so that the host's senders are not greylisted again."""
+        if len(unmerged_parts(self._root)) <= AWAITED_PARTS:
+            self.join(MERGE_SECONDS)
 
     def _step(self) -> float | None:
         for part in unmerged_parts(self._root):

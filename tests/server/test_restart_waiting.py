@@ -17,6 +17,7 @@ from raftcluster.assembly import operations
 from raftcluster.assembly.host_directory import HostDirectory
 from raftcluster.internal import limits
 from raftcluster.internal.system import hash_seed
+from raftcluster.lifecycle import keeping_data
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.testing import Cluster
@@ -149,7 +150,7 @@ def test_first_call_of_a_worker_waits_for_a_process_that_starts_over(tmp_path, m
             assert not (path / "workers.sock").stat().st_mode & stat.S_ISVTX
 
 
-def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_node(monkeypatch):
+def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_node(monkeypatch):
     may_go_on = threading.Event()
     mark = DestructionRecorder.mark
     monkeypatch.setattr(DestructionRecorder, "mark", lambda *arguments: may_go_on.wait() and mark(*arguments))
@@ -158,18 +159,48 @@ def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_nod
         try:
             cluster.client(0).destroy("test", keep_data=True)
             assert cluster.client(0).cluster.state() == "leaving"
-            # Both are sent again with the request id under which they were refused.
-            changed = pool.submit(worker.config.set, "a/b", 1)
+            changed = pool.submit(worker.config.set, "a/b", 1)  # It is sent again with the id that was refused.
             eventually(lambda: worker._client.connection().postponed_until)
-            before = worker._client.connection().postponed_until
-            checked = pool.submit(worker.greylist.check, **MAIL, instance="1.a", deadline=600)
-            eventually(lambda: worker._client.connection().postponed_until > before)
+            verdicts = [worker.greylist.check(**MAIL, deadline=20) for _ in range(2)]
+            assert [(each.reason, each.degraded) for each in verdicts] == [("new", False), ("early", False)]
         finally:
             may_go_on.set()
         changed.result()
-        assert (checked.result().reason, worker.config.get("a/b")) == ("new", 1)
+        assert (worker.greylist.check(**MAIL, deadline=20).reason, worker.config.get("a/b")) == ("early", 1)
         assert cluster[0].maillog.flush()
-        assert [each.reason for each in cluster[0].maillog.read() if each.sender == MAIL["sender"]] == ["new"]
+        reasons = [each.reason for each in cluster[0].maillog.read() if each.sender == MAIL["sender"]]
+        assert reasons == ["new", "early", "early"]
+
+
+def test_joining_host_saves_its_data_once_and_decides_checks_meanwhile(monkeypatch):
+    is_saving, may_go_on = threading.Event(), threading.Event()
+    save = keeping_data.save_and_verify
+    backups = []
+
+    def slow_save(file, content):
+        backups.append(file)
+        is_saving.set()
+        may_go_on.wait()
+        return save(file, content)
+
+    monkeypatch.setattr(keeping_data, "save_and_verify", slow_save)
+    known = {**MAIL, "client": "198.51.100.7"}
+    with Cluster(2, standalone=True) as cluster, ThreadPoolExecutor(2) as pool:
+        worker = cluster.worker(1)
+        assert worker.greylist.check(**known, deadline=20).reason == "new"
+        try:
+            joined = pool.submit(cluster.client(1).cluster.join, cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
+            assert is_saving.wait(60)
+            changed = pool.submit(worker.config.set, "a/b", 1)
+            eventually(lambda: worker._client.connection().postponed_until)
+            verdicts = [worker.greylist.check(**mail, deadline=20) for mail in (known, MAIL)]
+            assert [(each.reason, each.degraded) for each in verdicts] == [("early", False), ("new", False)]
+        finally:
+            may_go_on.set()
+        joined.result()
+        changed.result()
+        eventually(lambda: cluster[0].greylist.stats()["records"] == 2)
+        assert (len(backups), cluster[0].config.get("a/b", consistency="linearizable")) == (1, 1)
 
 
 def test_calls_stop_waiting_for_a_step_that_hangs(joining, monkeypatch):

@@ -157,10 +157,7 @@ class StoppedNode(Closing):
         self.applier.stamp = now
 
     def keep_share(self, divisibles: Iterable[Divisible], node_id: str) -> None:
-        """Make `found_cluster` keep only this node's share of the `divisibles` and of the queued items.
-
-        The files of other shares are deleted at once.
-        """
+        """Make `found_cluster` keep only this node's share of the `divisibles` and of the queued items."""
         view = self.view()
         overlay = self.applier.overlay
         overlay.begin()

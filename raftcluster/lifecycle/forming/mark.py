@@ -2,6 +2,9 @@
 
 An empty directory alone does not show whether its host is new, was wiped, or started without its volume. An empty host
 also writes a mark when it hears from an observer that has the cluster's data, since that observer may stop.
+
+A standalone host counts as a member only while its cluster has other members. While it is alone, its mark only names
+the volume of its data, if that is not the mark's own volume. So emptying its directory starts it afresh.
 """
 
 from __future__ import annotations
@@ -14,8 +17,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.errors import RaftclusterError
-from raftcluster.extension import Extension
+from raftcluster.errors import RaftclusterError, StorageRefusal
+from raftcluster.extension import Extension, NodeContext
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, BackgroundTask
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.volumes import mount_points
@@ -25,6 +29,7 @@ log = get_logger("raftcluster.forming")
 
 _FOLDER: Final = "marks"
 """Field of node.json that names the mark's folder, so that the teardown can find the mark."""
+_STANDALONE: Final = "standalone"
 
 
 class Mark:
@@ -33,7 +38,10 @@ class Mark:
     The file is in `folder`, or next to the data directory if `folder` is None.
     """
 
-    def __init__(self, path: str | os.PathLike[str], folder: str | os.PathLike[str] | None) -> None:
+    def __init__(
+        self, path: str | os.PathLike[str], folder: str | os.PathLike[str] | None, *, is_standalone: bool = False
+    ) -> None:
+        self.is_standalone = is_standalone
         self._directory = Path(os.path.abspath(path))
         self._folder = None if folder is None else os.path.abspath(folder)
         if self._folder is None:
@@ -56,12 +64,11 @@ class Mark:
         """Return the fields of node.json that `of_node` uses to find this mark."""
         return {_FOLDER: self._folder}
 
-    def write(self) -> None:
+    def write(self, *, is_alone: bool = False) -> None:
         """Write the mark for a node that is about to start.
 
         If the mark cannot be written, this sets `failure` instead of raising, so that the node can still run.
         """
-        self.failure = ""
         try:
             with DataDirectory.open(self._directory) as directory:
                 node = directory.read_node()
@@ -69,9 +76,24 @@ class Mark:
                     directory.update_node(**self.node_fields())
         except RaftclusterError:  # Opening the node reports what is wrong with its directory.
             return
-        content = {"cluster": node["cluster"], "directory": str(self._directory), "volume": self._volume()}
-        if self._read() != content:
+        self.update("" if is_alone else node["cluster"])
+
+    def update(self, cluster: str) -> None:
+        """Record that the host is a member of `cluster`, or with "" that it is alone. May set `failure`."""
+        content = {"cluster": cluster, "directory": str(self._directory), "volume": _volume_of(self._directory)}
+        content |= {_STANDALONE: "yes"} if self.is_standalone else {}
+        is_current = self._read() == content
+        if cluster and not is_current:
             self._store(content)
+            return
+        self.failure = ""
+        if is_current:
+            return
+        with suppress(RaftclusterError, OSError):  # A host that is alone cannot make a second cluster.
+            if content["volume"] == _volume_of(self.file.parent):
+                self.remove()
+            else:
+                self._replace(content)
 
     def note_roster(self) -> None:
         """Write a mark without a cluster name, unless there is a mark already.
@@ -94,16 +116,19 @@ class Mark:
             self._unwritten = content if self.failure else None
 
     def _store(self, content: Mapping[str, Any]) -> None:
-        self.failure = ""
         try:
             self._replace(content)
         except RaftclusterError as error:
-            self.failure = (
+            failure = (
                 f"the mark {self.file} cannot be written, so this host could found a second cluster if it starts "
                 f"without its data: {error.message} (choose a folder that the node's user may write to with --marks or "
                 "RAFTCLUSTER_MARKS, and restart the node)"
             )
-            log.warning("%s", self.failure)
+            if failure != self.failure:
+                log.warning("%s", failure)
+            self.failure = failure
+        else:
+            self.failure = ""
 
     def _replace(self, content: Mapping[str, Any]) -> None:
         with refusals(self.file):
@@ -137,6 +162,24 @@ class Mark:
             f"member, or restore a backup on one host; to found an empty cluster, delete {self.file} there)"
         )
 
+    def check_may_start_alone(self) -> None:
+        """Raise `StorageRefusal` if the directory, which is empty, must not get a new cluster of one."""
+        cluster = self.cluster()
+        if volume := self.unmounted_volume():
+            text = f"this host's data was on a volume at {volume}, which is not mounted"
+            remedy = f"mount {volume}"
+        elif cluster or self._read() == {}:
+            text = f"this host was a member of cluster {cluster or '(unknown)'}, but its data directory is empty"
+            remedy = "bring its data back, join with the token of `raftcluster members replace`, or restore a backup"
+        else:
+            return
+        remedy += f"; to start alone without that data, delete {self.file}"
+        raise StorageRefusal(text, subject=str(self._directory), remedy=remedy)
+
+    def is_of_standalone_host(self) -> bool:
+        """Return True if a service with `standalone` has written the mark, and False if one with a roster has."""
+        return _STANDALONE in (self._read() or {})
+
     def unmounted_volume(self) -> str:
         """If the volume that held the member's data is not mounted, return its mount point. Otherwise return ""."""
         volume = str((self._read() or {}).get("volume") or "")
@@ -160,25 +203,42 @@ class Mark:
         except RaftclusterError:
             return {} if os.path.lexists(self.file) else None
 
-    def _volume(self) -> str:
-        """Return the mount point of the file system that contains the directory, or "" if it is unknown."""
-        real = self._directory.resolve()
-        mounted = mount_points()
-        return next((str(each) for each in (real, *real.parents) if str(each) in mounted), "")
+
+def _volume_of(folder: Path) -> str:
+    """Return the mount point of the file system that contains `folder`, or "" if it is unknown."""
+    real = folder.resolve()
+    mounted = mount_points()
+    return next((str(each) for each in (real, *real.parents) if str(each) in mounted), "")
 
 
-class MarkAlarm(Extension):
-    """Raises the `mark` alarm on a member whose mark could not be written.
+class MarkKeeper(Extension):
+    """Raises the `mark` alarm on a member whose mark could not be written, and so could found a second cluster.
 
-    Without its mark, the host could found a second cluster. The alarm lasts for as long as the node runs, since a mark
-    is written only before the node starts.
+    A standalone host gains and loses its partners while its node runs, so there the mark also follows the members.
     """
 
     name = "raftcluster-mark"
 
-    def __init__(self, failure: str) -> None:
-        """Store `failure`, which explains why the mark could not be written and how to fix that."""
-        self._failure = failure
+    def __init__(self, mark: Mark) -> None:
+        self._mark = mark
+        self._task = BackgroundTask("mark", self._update)
+
+    def open(self, context: NodeContext) -> None:
+        self._node = context.node
+        context.host.on_apply("cluster", lambda index: self._task.wake())
+
+    def start(self) -> None:
+        if self._mark.is_standalone:
+            self._task.start()
+
+    def close(self) -> None:
+        self._task.close()
 
     def alarms(self) -> Mapping[str, str]:
-        return {"mark": self._failure}
+        return {"mark": failure} if (failure := self._mark.failure) else {}
+
+    def _update(self) -> float:
+        with suppress(RaftclusterError):  # The node has stopped, or it has joined and has no data yet.
+            if members := [each.node_id for each in self._node.members.list()]:
+                self._mark.update("" if members == [self._node.id] else self._node.facts["cluster"])
+        return UNTIL_WOKEN

@@ -14,12 +14,17 @@ that was down keeps all that it has.
 
 from __future__ import annotations
 
-__lazy_modules__ = ["raftcluster.mail.quarantine.copies.copies", "raftcluster.mail.quarantine.held_mail"]
+__lazy_modules__ = [
+    "raftcluster.mail.quarantine.copies.copies",
+    "raftcluster.mail.quarantine.held_mail",
+    "raftcluster.mail.quarantine.merging",
+]
 
 import hashlib
+import os
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -27,24 +32,26 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.extension import NodeContext
-from raftcluster.internal.system.file_status import is_file
+from raftcluster.internal.merging import all_rows
 from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.mail.quarantine import machine
 from raftcluster.mail.quarantine.copies.copies import STREAM, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.held_mail import KEY
-from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, QuarantineMachine
+from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, MessageState, QuarantineMachine
+from raftcluster.mail.quarantine.merging import dropped_batches
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.division import Divisible
-from raftcluster.storage.directory import open_file, refusals, sync_directory
+from raftcluster.storage.directory import MERGE, DataDirectory, open_file, refusals
+from raftcluster.storage.unmerged import write_parts
 
 if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
 
 READING_SECONDS: Final = 8.0
-"""Time budget for verifying files. After that, a file counts as intact, because new mail waits meanwhile."""
+"""Time budget for verifying files. After that, a file counts as intact, because no mail can be held meanwhile."""
 RELEASE_SECONDS: Final = 8.0
 """How long a member waits for the outcome of releases that were under way when the cluster ended."""
 PROPOSAL_SECONDS: Final = 10.0
@@ -142,42 +149,46 @@ class MessageDivision(Divisible):
     def keep_share(
         self, directory: Path, tables_of: Callable[[StateMachine], Tables], view: ClusterView, node_id: str
     ) -> None:
+        # Mail waits for this, so it decodes few records, and leaves the files to the next node.
         tables = tables_of(QuarantineMachine())
-        folder = directory / self._folder
         is_elsewhere = _kept_elsewhere(tables, view, node_id)
-        has_deleted = False
-        with refusals(folder):
-            for message in _all_messages(tables):
-                file = folder / message.content.id.hex()
-                has_file = is_file(file)
-                if is_elsewhere(message) or (_needs_file(message) and not has_file):
-                    machine.remove_silently(tables, message.content.id)
-                    if has_file:
-                        file.unlink()
-                        has_deleted = True
-            if has_deleted:
-                sync_directory(folder)
-        machine.forget_division(tables)
+        files: set[str] = set()
+        with refusals(directory / self._folder), suppress(FileNotFoundError):
+            files = set(os.listdir(directory / self._folder))
+        dropped = {
+            message_id: state
+            for message_id, state in all_rows(tables, STATES)
+            if is_elsewhere(message_id, state)
+            or (message_id.hex() not in files and _needs_file(machine.decode_message(tables, message_id, state)))
+        }
+        machine.end_division(tables, dropped)
+        if names := files.intersection(map(bytes.hex, dropped)):
+            DataDirectory.look(directory).make_folder(parts := directory / MERGE / node_id)
+            write_parts(parts, NAME, dropped_batches(names, time.time()))
 
 
-def _kept_elsewhere(tables: ReadTables, view: ClusterView, node_id: str) -> Callable[[HeldMessage], bool]:
-    """Return a function that tells whether the log proves that another host keeps a message."""
+def _kept_elsewhere(tables: ReadTables, view: ClusterView, node_id: str) -> Callable[[bytes, bytes], bool]:
+    """Return a function that tells from a message's id and state whether the log proves that another host keeps it."""
     if view.destruction is not None:
         # The end of this node's log may be uncommitted. But a member reports only after its claims were committed.
         # One made in a receiver's name may not be, but that host has the file, and yields only to committed claims.
         others = set(view.destruction.recorded) - {node_id}
-        return lambda message: machine.read_keeper(tables, message.content.id) in others
+        return lambda message_id, state: machine.read_keeper(tables, message_id) in others
 
     pause = machine.read_hand_over(tables)
     is_removed = view.removing == node_id or node_id not in view.live()
     if pause is None or pause.node_id != node_id or not is_removed:
-        return lambda message: False
+        return lambda message_id, state: False
     other_names = {each.name for each in view.live().values() if each.node_id != node_id}
 
-    def is_handed_over(message: HeldMessage) -> bool:
+    def is_handed_over(message_id: bytes, state: bytes) -> bool:
+        is_earlier = MessageState.of(state).captured <= pause.since
+        if is_earlier and pause.is_complete:
+            return True
+        message = machine.decode_message(tables, message_id, state)
         if _needs_file(message) and not pause.is_complete:
             return False
-        return message.captured <= pause.since or message.content.node in other_names
+        return is_earlier or message.content.node in other_names
 
     return is_handed_over
 
@@ -185,13 +196,6 @@ def _kept_elsewhere(tables: ReadTables, view: ClusterView, node_id: str) -> Call
 def _needs_file(message: HeldMessage) -> bool:
     """Return False if an application stores the message. It may use the same references, but has its own key."""
     return is_kept_by_node(message.content) and message.content.is_sealed(message.seal, [KEY])
-
-
-def _all_messages(tables: ReadTables) -> Iterator[HeldMessage]:
-    after = b""
-    while messages := machine.read_batch(tables, after):
-        yield from messages
-        after = messages[-1].content.id
 
 
 def _read_batch(after: bytes, tables: ReadTables, now: int) -> list[HeldMessage]:

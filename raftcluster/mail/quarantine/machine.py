@@ -50,7 +50,7 @@ This module is pure: it uses no clock and does no input or output.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from struct import Struct
 from typing import Final, Literal, NamedTuple
 
@@ -71,6 +71,7 @@ from raftcluster.internal.machines.machine_parts import (
     put_number,
     read_number,
 )
+from raftcluster.internal.merging import all_rows
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import limits
@@ -559,6 +560,11 @@ def read_batch(tables: ReadTables, after: bytes) -> list[HeldMessage]:
     return [_message(tables, message_id, row) for message_id, row in rows]
 
 
+def decode_message(tables: ReadTables, message_id: bytes, state: bytes) -> HeldMessage:
+    """Return the message that has this row in `states`, even if it has expired."""
+    return _message(tables, message_id, state)
+
+
 def is_being_released(tables: ReadTables, time: int, message_id: bytes) -> bool:
     """Return True if a recipient of the message has a valid claim without an outcome."""
     return time < _claimed_until(tables, message_id)
@@ -575,13 +581,23 @@ def read_keeper(tables: ReadTables, message_id: bytes) -> str:
     return (tables.get(STATE, _KEEPER + message_id) or b"").decode()
 
 
-def remove_silently(tables: Tables, message_id: bytes) -> None:
-    """Remove a message that lives on in another cluster. An audit entry would say that it has been dealt with."""
-    _remove(tables, message_id)
+def end_division(tables: Tables, dropped: Mapping[bytes, bytes]) -> None:
+    """Remove the messages that live on in another cluster, and the rows that say which host keeps which message.
 
-
-def forget_division(tables: Tables) -> None:
-    """Delete the rows that say which host keeps which message."""
+    `dropped` has their rows in `states`, by id. No audit entry is made, which would say that they were dealt with.
+    """
+    count, total = read_usage(tables)
+    for key in [key for key, _ in all_rows(tables, RELEASES) if key[:ID_BYTES] in dropped]:
+        tables.delete(RELEASES, key)
+    for message_id, row in dropped.items():
+        _, expires, _, size = codec.unpack(row)
+        tables.delete(MESSAGES, message_id)
+        tables.delete(STATES, message_id)
+        tables.delete(EXPIRIES, NUMBER.pack(expires) + message_id)
+        total -= size
+    if dropped:
+        put_number(tables, _COUNT, count - len(dropped))
+        put_number(tables, _BYTES, total)
     tables.delete(STATE, _HAND_OVER)
     while rows := tables.scan(STATE, _KEEPER, _KEEPER + b"\xff" * (ID_BYTES + 1), limit=BATCH_MESSAGES):
         for key, _ in rows:

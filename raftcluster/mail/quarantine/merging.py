@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import batched
@@ -53,6 +53,8 @@ _RELEASES_BYTES: Final = 32 * limits.KIB
 """Size above which the releases of a message lose their texts, so that its copy fits into a command."""
 _DELIVERIES: Final = "deliveries"
 """The only key of a batch that has audit entries instead of records."""
+_DROPPED: Final = "dropped"
+"""The only key of a batch that names the files of messages which have stayed with another host, and when they did."""
 _BATCH_ENTRIES: Final = 50
 _INTERRUPTED: Final = "the release was interrupted, and the mail server may have accepted the message"
 
@@ -84,6 +86,12 @@ def delivery_batches(tables: ReadTables, time: int) -> Iterator[Value]:
     ]
     for some in batched(entries, _BATCH_ENTRIES, strict=False):
         yield {_DELIVERIES: [*some]}
+
+
+def dropped_batches(names: Collection[str], at: float) -> Iterator[Value]:
+    """Yield the batches that delete the files whose records a host has dropped at the Unix time `at`."""
+    for some in batched(sorted(names), BATCH_MESSAGES, strict=False):
+        yield {_DROPPED: [[*some], at]}
 
 
 def _find(message_id: bytes, tables: ReadTables, now: int) -> HeldMessage | None:
@@ -130,6 +138,9 @@ class RecordMerge:
         """Merge the batches. Idempotent. Raises `Unavailable`, `OutcomeUnknown` and storage errors."""
         entries = self._read_outcomes()
         for batch in batches:
+            if isinstance(batch, dict) and _DROPPED in batch:
+                self._delete_dropped(*batch[_DROPPED])
+                continue
             if isinstance(batch, dict):
                 self._merge_deliveries([QuarantineAuditEntry(*each) for each in batch[_DELIVERIES]])
                 continue
@@ -149,6 +160,11 @@ class RecordMerge:
                     if copy.id in expired:
                         self._delete_file(copy)
                 wanted = [self._with_new_id(copy) for copy in wanted if copy.id in taken]
+
+    def _delete_dropped(self, names: Sequence[str], dropped_at: float) -> None:
+        """Delete these files, except those that a join or a resent message has given a new use."""
+        for name in self._host.query(NAME, partial(read_unrecorded, names), consistency="linearizable"):
+            self._unlink(name, written_before=dropped_at)
 
     def _merge_deliveries(self, entries: Sequence[QuarantineAuditEntry]) -> None:
         """Add the deliveries in the former cluster's audit trail to the records that this cluster has."""
@@ -193,13 +209,15 @@ class RecordMerge:
 
     def _delete_file(self, copy: RecordCopy) -> None:
         content = Content(*copy.content)
-        if not is_kept_by_node(content):
-            return
+        if is_kept_by_node(content):
+            self._unlink(content.reference, written_before=math.inf)
+
+    def _unlink(self, name: str, *, written_before: float) -> None:
         if self._store is not None:
-            self._store.remove(content.reference, written_before=math.inf)
+            self._store.remove(name, written_before=written_before)
         else:
             with refusals(self._folder):
-                (self._folder / content.reference).unlink(missing_ok=True)
+                (self._folder / name).unlink(missing_ok=True)
 
 
 def _with_deliveries(copy: RecordCopy, entries: Sequence[QuarantineAuditEntry]) -> RecordCopy:

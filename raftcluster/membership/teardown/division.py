@@ -66,7 +66,7 @@ class Divisible(ABC):
     def keep_share(
         self, directory: Path, tables_of: Callable[[StateMachine], Tables], view: ClusterView, node_id: str
     ) -> None:
-        """Delete the records and files that are not this node's share. The node is stopped.
+        """Delete the records that are not this stopped node's share, and have its next start delete their files.
 
         `view` is the node's last view of the cluster that it leaves. The changes to the tables become durable later,
         so a second call must come to the same result. Raises storage errors.

@@ -1,6 +1,7 @@
 """Greylist decisions that this node makes locally, without the cluster.
 
-They are used while the cluster does not answer (`on_unavailable = local`), or always (`replicate = off`).
+They are used while the cluster does not answer (`on_unavailable = local`), while the host changes its cluster,
+or always (`replicate = off`).
 
 The rules are the same as in the cluster, except that `training` does not extend the retry window. A triplet's record is
 the node's local one, joined with the cluster's as far as the node has applied it (`records`). The time comes from

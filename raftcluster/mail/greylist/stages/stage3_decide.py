@@ -46,6 +46,7 @@ from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS, seconds_unti
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.verdicts import Verdicts
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, WITHOUT_SETTINGS, Verdict
+from raftcluster.transport.handover import Handover
 
 LOCAL_DECISION_SECONDS: Final = 0.400
 """Maximum part of a check's deadline that is reserved for a local decision, which may need several fsyncs."""
@@ -78,6 +79,7 @@ class Decider:
         self._allowed_clients = allowed_clients
         self._look_ahead = look_ahead
         self._outage = host.outage
+        self._handover = Handover.current()
         # The last outage during which a check timed out waiting for the cluster.
         self._outage_waited_out: Outage | None = None
         self.verdicts = Verdicts(host.name)
@@ -90,6 +92,14 @@ class Decider:
     def has_outage(self) -> bool:
         """Whether the cluster is known to be unavailable."""
         return self._outage() is not None
+
+    @property
+    def is_between_clusters(self) -> bool:
+        """Whether the host is about to change its node, so that its own table decides what the cluster does not.
+
+        Such a verdict is no fallback: the table stays with the host, and the next node merges it into its cluster.
+        """
+        return self._handover.is_changing
 
     def adopt_or(self, decide: _Decide, batch: MailBatch, on_decided: OnDecided) -> None:
         """Pass the mails that have an inherited record, and hand the others to `decide`."""
@@ -198,7 +208,7 @@ class Decider:
             self._outage_waited_out = outage  # A majority that has only just returned gets time for its election.
         current = self._settings.refresh()
         settings = current.settings
-        if settings.replicate and settings.on_unavailable != "local":
+        if settings.replicate and settings.on_unavailable != "local" and not self.is_between_clusters:
             action = settings.without_cluster()
             verdicts = [
                 self.verdicts.undecided(settings, action, mail, error.code)
@@ -274,9 +284,10 @@ class Decider:
         current = batch.current
         if_full: Action = PASS if current.settings.training else DEFER
         outcomes: list[Outcome] = []
+        is_final = self.is_between_clusters
         for mail, command, error, outcome in zip(batch.mails, batch.commands, errors, local_outcomes, strict=True):
             if isinstance(outcome, CheckOutcome):
-                outcomes.append(self.verdicts.of_own_table(current, mail, command, outcome))
+                outcomes.append(self.verdicts.of_own_table(current, mail, command, outcome, is_final=is_final))
             else:
                 outcomes.append(self.verdicts.undecided(current.settings, if_full, mail, error.code))
         on_decided(batch, outcomes)

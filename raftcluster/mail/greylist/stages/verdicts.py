@@ -64,11 +64,13 @@ class Verdicts:
             verdicts.append(verdict)
         return verdicts
 
-    def of_own_table(self, current: SettingsRevision, mail: Mail, command: bytes, outcome: CheckOutcome) -> Verdict:
-        """Return the verdict for a check that this node decided itself. It is degraded unless `replicate` is off."""
+    def of_own_table(
+        self, current: SettingsRevision, mail: Mail, command: bytes, outcome: CheckOutcome, *, is_final: bool
+    ) -> Verdict:
+        """Return the verdict of this node's own table. It is degraded, unless it is final or `replicate` is off."""
         verdict = self._of_outcome(current, mail, command, outcome)
         if current.replicate:
-            return replace(verdict, degraded=True)
+            return replace(verdict, degraded=not is_final)
         with self._lock:
             self.unshared[verdict.action] += 1
         return verdict
