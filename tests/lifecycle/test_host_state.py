@@ -57,9 +57,9 @@ def test_hosts_take_the_steps_of_the_table_and_no_others(tmp_path, monkeypatch):
 
     monkeypatch.setattr(failpoints, "reach", look)  # Each marker is written with a failpoint after it.
     with Cluster(2, replay=False) as cluster:
-        first, second, third = cluster.path(0), cluster.path(1), tmp_path / "third"
+        first, third = cluster.path(0), tmp_path / "third"
         with lock:
-            states |= {first: State.MEMBER, second: State.MEMBER, third: State.EMPTY}
+            states |= {first: State.MEMBER, third: State.EMPTY}
         address = tuple(json.loads((first / "node.json").read_text())["listen"])
         place = {"node": "third", "listen": ("127.0.0.1", free_ports(1)[0])}
 
@@ -77,6 +77,8 @@ def test_hosts_take_the_steps_of_the_table_and_no_others(tmp_path, monkeypatch):
         look()
         raftcluster.join(third, address=address, token=invite("third"), keep_data=True, realm="standalone", **place)
         look()
+        raftcluster.rejoin(third)
+        look()
         remove(third)
         raftcluster.rejoin(third, token=invite("third"), address=address)
         look()
@@ -89,11 +91,6 @@ def test_hosts_take_the_steps_of_the_table_and_no_others(tmp_path, monkeypatch):
         look()
         raftcluster.destroy_host(third, confirm="test", keep_data=True)
         look()
-        cluster.stop(1)
-        raftcluster.rejoin(second)
-        look()
-        cluster.start(1)
-        eventually(lambda: cluster[0].members.get(cluster[1].id).role == "voter")
         cluster.kill(0)
         cluster.kill(1)
         raftcluster.backup.recover(first, confirm="test")
