@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.assembly import operations
-from raftcluster.assembly.client import Client
+from raftcluster.assembly.client import CommandLineClient
 from raftcluster.errors import InProgress, RaftclusterError, Rejected
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.launcher import Launcher, lock_holder
@@ -41,7 +41,11 @@ class Departure:
     """
 
     def __init__(
-        self, path: Path, client: Client, service_state: Callable[[], str], load_app: Callable[[], Mapping[str, Any]]
+        self,
+        path: Path,
+        client: CommandLineClient,
+        service_state: Callable[[], str],
+        load_app: Callable[[], Mapping[str, Any]],
     ) -> None:
         self._path = path
         self._client = client

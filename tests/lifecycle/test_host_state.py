@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import threading
 from itertools import combinations
 from pathlib import Path
@@ -91,9 +92,11 @@ def test_hosts_take_the_steps_of_the_table_and_no_others(tmp_path, monkeypatch):
         look()
         raftcluster.destroy_host(third, confirm="test", keep_data=True)
         look()
-        cluster.kill(0)
         cluster.kill(1)
-        raftcluster.backup.recover(first, confirm="test")
+        survivor = shutil.copytree(cluster.path(1), tmp_path / "survivor")
+        with lock:
+            states[survivor] = State.MEMBER
+        raftcluster.backup.recover(survivor, confirm="test", force=True)
         look()
         with lock:
             states.clear()
