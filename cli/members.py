@@ -206,12 +206,12 @@ def _own_removal(name: str) -> dict[str, str] | None:
     the members have not completed the removal.
     """
     from raftcluster.lifecycle import host_teardown
-    from raftcluster.storage.host_state import State
+    from raftcluster.storage.host_state import HostState
 
     node = None
     with suppress(RaftclusterError):
         node = host_teardown.describe(data_directory())
-    if node is None or node.state is not State.REMOVED or node.name != plain_name(name):
+    if node is None or node.state is not HostState.REMOVED or node.name != plain_name(name):
         return None
     host_teardown.check_removal_complete(data_directory(), progress)
     return {"name": node.name, "role": "removed"}

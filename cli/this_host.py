@@ -16,7 +16,7 @@ from raftcluster.lifecycle.host_teardown import LocalNode
 from raftcluster.lifecycle.service_file import service_setting
 from raftcluster.lifecycle.teardown_steps import describe
 from raftcluster.mail.quarantine.local_losses import held_mail_losses
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 
 
 def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool, reason: str) -> None:
@@ -29,21 +29,21 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
         output.result({**nothing, "steps": []} if dry_run else nothing, f"nothing to do: {path} holds no node")
         return
     call = control().host_destruction().destroy_this_host
-    if node.state is not State.DESTROYING and (
+    if node.state is not HostState.DESTROYING and (
         dry_run or confirm is None
     ):  # Refuse a working member before the prompt.
         host_teardown.call_if_running(path, partial(call, "", dry_run=True))
     losses = _losses(path, node)
     notes = _notes(path, node)
     report = {"node": node.name, "cluster": node.cluster, "losses": losses, "notes": notes}
-    if dry_run or (confirm is None and node.state is not State.DESTROYING):
+    if dry_run or (confirm is None and node.state is not HostState.DESTROYING):
         steps = host_teardown.plan(path, keep_software=keep_software)
         lines = [
             host_plan(node.name, steps, in_full=dry_run),
             *(f"this would delete {loss}" for loss in losses),
             *(
                 ["to go on alone with the data instead, add --keep-data"]
-                if losses and node.state is not State.DESTROYING
+                if losses and node.state is not HostState.DESTROYING
                 else []
             ),
             *notes,
@@ -62,7 +62,7 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     lines = [f"the node {node.name} is deleted from this host", *(f"deleted {loss}" for loss in losses)]
     if event_id:
         lines.append(host_teardown.archive_note(path))
-    if read_state(path) is State.DESTROYING:  # The marker stays until root has removed the software.
+    if read_state(path) is HostState.DESTROYING:  # The marker stays until root has removed the software.
         lines.append("the program is still installed: run its script `uninstall` as root")
     output.result({"changed": True, "event_id": event_id or None, **report}, "\n".join([*lines, *notes]))
 
@@ -75,7 +75,7 @@ def _losses(path: Path, node: LocalNode) -> list[str]:
     losses = []
     if node.has_tables:
         loss = "this host's copy of the data of " + (f"cluster {node.cluster}" if node.cluster else "its cluster")
-        if node.state is not State.REMOVED:
+        if node.state is not HostState.REMOVED:
             loss += "; whatever no other member has is lost, which is everything if this is the last member"
         losses.append(loss)
     for backup in node.backups:
@@ -88,7 +88,7 @@ def _notes(path: Path, node: LocalNode) -> list[str]:
     if not node.has_identity:
         return ["the node's id is unknown, so its nftables table stays, if it had one: see nft list tables"]
     notes = []
-    if node.state is not State.REMOVED:
+    if node.state is not HostState.REMOVED:
         notes.append(f"if the cluster still lists this host, run on a member: raftcluster members remove {node.name}")
     if service_setting(path, "peers"):
         notes.append("for you to do: remove RAFTCLUSTER_PEERS from the service's settings, or this host joins again")

@@ -22,7 +22,7 @@ KEEPS_DATA: Final = "keeps_data"
 """Field of rejoin.json that is true if the member is replaced by a join with `keep_data`, and not by `rejoin`."""
 
 
-class State(StrEnum):
+class HostState(StrEnum):
     """What a data directory holds. A node runs only in the state `MEMBER`, which includes a cluster of one."""
 
     EMPTY = auto()
@@ -37,41 +37,41 @@ class State(StrEnum):
 
 
 _MARKERS: Final = {
-    TEARDOWN_MARKER: State.DESTROYING,
-    LEAVE: State.LEAVING,
-    RESTORE: State.RESTORING,
-    RECOVER: State.RECOVERING,
-    REJOIN: State.REJOINING,
-    REMOVED: State.REMOVED,
-    "node.json": State.MEMBER,
-    STARTED: State.MEMBER,  # A node that has lost its identity is damaged, and must not be replaced by a new one.
+    TEARDOWN_MARKER: HostState.DESTROYING,
+    LEAVE: HostState.LEAVING,
+    RESTORE: HostState.RESTORING,
+    RECOVER: HostState.RECOVERING,
+    REJOIN: HostState.REJOINING,
+    REMOVED: HostState.REMOVED,
+    "node.json": HostState.MEMBER,
+    STARTED: HostState.MEMBER,  # A node that has lost its identity is damaged, and must not be replaced by a new one.
 }
 """The first file that exists decides. A teardown overrides everything, and leaving includes a restore or a recovery."""
 _INTERRUPTED: Final = {
-    State.LEAVING: ("leave", "destroy --this-host --keep-data"),
-    State.RESTORING: ("restore", "restore"),
-    State.RECOVERING: ("recover", "recover"),
-    State.REJOINING: ("rejoin", "rejoin"),
+    HostState.LEAVING: ("leave", "destroy --this-host --keep-data"),
+    HostState.RESTORING: ("restore", "restore"),
+    HostState.RECOVERING: ("recover", "recover"),
+    HostState.REJOINING: ("rejoin", "rejoin"),
 }
 """The name of the operation that is under way in a state, and the command that finishes it."""
 
 
-def read_state(path: str | os.PathLike[str]) -> State:
+def read_state(path: str | os.PathLike[str]) -> HostState:
     """Return the state of the data directory `path`, which may be missing or in use. Raises storage errors."""
     root = Path(path)
     with refusals(root):
-        state = next((state for file, state in _MARKERS.items() if exists(root / file)), State.EMPTY)
-    if state is State.REJOINING:
+        state = next((state for file, state in _MARKERS.items() if exists(root / file)), HostState.EMPTY)
+    if state is HostState.REJOINING:
         with suppress(RaftclusterError):  # `rejoin` reports a damaged file, and a teardown does not need it.
             if (read_object(root / REJOIN) or {}).get(KEEPS_DATA) is True:
-                return State.JOINING
+                return HostState.JOINING
     return state
 
 
-def check_finished(path: Path) -> State:
+def check_finished(path: Path) -> HostState:
     """Return the state of `path`. Raises `StorageRefusal` if an operation that replaces its node was interrupted."""
     state = read_state(path)
-    if state is State.JOINING:
+    if state is HostState.JOINING:
         remedy = f"start the node in {path}, or repeat the command that joined"
         text = "a join with this host's data was started but did not finish"
         raise StorageRefusal(text, subject=str(path), remedy=remedy)

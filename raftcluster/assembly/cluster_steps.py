@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.assembly.remote_cluster import CALLS, HostState
+from raftcluster.assembly.remote_cluster import CALLS, Standing
 from raftcluster.assembly.restarts import Restarter, read_own_view
 from raftcluster.codec import Value
 from raftcluster.errors import (
@@ -65,7 +65,7 @@ class ClusterSteps:
     def _node(self) -> NodeBackend:
         return self._restarter.node
 
-    def state(self) -> HostState:
+    def state(self) -> Standing:
         """Implement `ClusterHost.state`."""
         node = self._node
         view, _ = read_own_view(node)

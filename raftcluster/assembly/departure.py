@@ -25,7 +25,7 @@ from raftcluster.lifecycle import destruction, host_teardown, leaving
 from raftcluster.lifecycle.running_node import ask_running
 from raftcluster.lifecycle.teardown_watch import ABSENT_SECONDS, POLL_SECONDS, TEARDOWN_SECONDS
 from raftcluster.membership.teardown import cleanup
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 
 _TWO_CLUSTERS: Final = (
     "this host was not removed, as far as it knows, so the other members may go on as a separate cluster; "
@@ -52,7 +52,7 @@ class Departure:
         self._service_state = service_state
         self._load_app = load_app
         with as_reader():
-            marker = cleanup.find_leave_marker(path) if read_state(path) is State.LEAVING else None
+            marker = cleanup.find_leave_marker(path) if read_state(path) is HostState.LEAVING else None
         self.begun_event = marker.event_id if marker else ""
         """The id of the event with which the host has begun to leave earlier, or "". That needs no confirmation."""
         self.was_stopped = False
@@ -105,7 +105,7 @@ class Departure:
         revision = None
         remedy = "run this command again"
         while time.monotonic() - began < TEARDOWN_SECONDS:
-            if leaving.last_event(path) == event_id and read_state(path) is not State.LEAVING:
+            if leaving.last_event(path) == event_id and read_state(path) is not HostState.LEAVING:
                 return
             if lock_holder(path):
                 seen = time.monotonic()
@@ -113,10 +113,10 @@ class Departure:
                 earlier = revision
                 with suppress(RaftclusterError):
                     revision = ask_running(path, "teardown.progress").get("revision")
-                if revision != earlier or read_state(path) is State.LEAVING:
+                if revision != earlier or read_state(path) is HostState.LEAVING:
                     began = seen
             elif time.monotonic() - seen > ABSENT_SECONDS:
-                if read_state(path) is State.LEAVING:
+                if read_state(path) is HostState.LEAVING:
                     self._convert("", "", "")
                     return
                 remedy = Launcher.find(path).how_to("start")

@@ -33,7 +33,7 @@ from raftcluster.membership.joining.join import Joined, JoinRequestFile
 from raftcluster.membership.joining.node_record import LEFT, has_mail
 from raftcluster.node.firewall_rules import former_hosts
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.storage.host_state import State, check_finished
+from raftcluster.storage.host_state import HostState, check_finished
 from raftcluster.transport.ports import Address
 
 _LOOPBACK: Final = "127.0.0.1"
@@ -63,9 +63,9 @@ class HostDirectory:
         """With `standalone`, make the directory ready for a start: give it a node that fits those settings."""
         if (host := self.standalone) is None or self.mark is None:
             return
-        has_left = resume(self.path, self._application) is State.LEAVING
+        has_left = resume(self.path, self._application) is HostState.LEAVING
         state = check_finished(self.path)
-        if state in (State.EMPTY, State.DESTROYING):
+        if state in (HostState.EMPTY, HostState.DESTROYING):
             self.mark.check_may_start_alone()
             listen, advertise = self._addresses(host, host.node, is_open=False)
             bootstrap.init(
@@ -79,7 +79,7 @@ class HostDirectory:
                 realm=host.realm,
                 firewall=host.firewall is not False,
             )
-        if has_left or state is State.REMOVED:
+        if has_left or state is HostState.REMOVED:
             self.go_on_alone()
         node = leaving.read_node(self.path)
         is_alone = not leaving.has_other_members(self.path)

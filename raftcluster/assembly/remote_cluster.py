@@ -17,7 +17,7 @@ from raftcluster.internal.waiting.aio import to_async
 if TYPE_CHECKING:
     from raftcluster.membership.joining.join import Joined
 
-HostState = Literal["standalone", "joining", "member", "cut-off", "leaving"]
+Standing = Literal["standalone", "joining", "member", "cut-off", "leaving"]
 
 CALLS: Final = CallTable(workers=False)
 CALLS.add(SocketCall("cluster.state", part=lambda steps: steps, workers=False))
@@ -42,7 +42,7 @@ class ClusterHost(ApiPart):
             `standalone` if it is its cluster's only member. `joining` until a new member has caught up, and then
             `member`. `cut-off` if it reaches no quorum. `leaving` while it is being removed, or its cluster is ending.
         """
-        state: HostState = self._client.call("cluster.state")
+        state: Standing = self._client.call("cluster.state")
         return state
 
     astate = to_async(state)

@@ -29,7 +29,7 @@ from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.trust.recovery_statement import given_up_members
 from raftcluster.node.backend import NodeBackend
 from raftcluster.node.firewall_rules import RemovalWatch
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.handover import Handover
 
 log = get_queued_logger("raftcluster.service")
@@ -264,8 +264,8 @@ class Restarter:
             self._service.start_node()
         except Removed, Unavailable:
             state = read_state(path)
-            is_removed = state is State.REMOVED and self.directory.standalone is not None
-            if not (is_removed or state is State.LEAVING or self.directory.cluster_id() != cluster_id):
+            is_removed = state is HostState.REMOVED and self.directory.standalone is not None
+            if not (is_removed or state is HostState.LEAVING or self.directory.cluster_id() != cluster_id):
                 raise
             self.directory.prepare()
             self._service.start_node()

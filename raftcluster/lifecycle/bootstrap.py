@@ -38,7 +38,7 @@ from raftcluster.membership.results import CertificateReport
 from raftcluster.membership.state.features import checked
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory, check_node, read_object
-from raftcluster.storage.host_state import REJOIN, State, read_state
+from raftcluster.storage.host_state import REJOIN, HostState, read_state
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
@@ -249,7 +249,7 @@ def existing_node(
     node = read_object(file)
     if node is None:  # While a member is being exchanged, that file is missing, but the directory is not free.
         node = (read_object(Path(path, REJOIN)) or {}).get("node")
-    if node is None or read_state(path) is State.DESTROYING:
+    if node is None or read_state(path) is HostState.DESTROYING:
         return None
     check_node(node, file)
     if name not in (None, node["name"]) or cluster not in (None, node["cluster"]):

@@ -71,7 +71,7 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DESTROYED, DataDirectory, archive, node_names, refusals, replace_file
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import TlsStream
 
@@ -643,7 +643,11 @@ def finish_stopped(
     """Like `finish`, but if run as root, also remove the software, as the supervisor of a running node would."""
     finish(path, system_log=system_log, nft=nft)
     # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.
-    if os.geteuid() == 0 and read_state(path) is State.DESTROYING and (prefix := installed_software.prefix_for(path)):
+    if (
+        os.geteuid() == 0
+        and read_state(path) is HostState.DESTROYING
+        and (prefix := installed_software.prefix_for(path))
+    ):
         installed_software.remove(prefix)
 
 

@@ -12,7 +12,7 @@ from raftcluster.lifecycle.bootstrap import firewall_record, wants_firewall
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.membership.joining.node_record import firewall_fields
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 
 _REMEDY: Final = "turn it off once with nftables installed, as root or with CAP_NET_ADMIN"
 
@@ -36,7 +36,7 @@ def set_firewall(
         StorageRefusal: The directory is in use by a node, or is not a data directory.
         MissingPrivilege, Refusal: The node needs a table, but nft cannot be used.
     """
-    if read_state(path) is State.DESTROYING:  # The next start deletes the table with everything else.
+    if read_state(path) is HostState.DESTROYING:  # The next start deletes the table with everything else.
         return
     with DataDirectory.open(path) as directory:
         node = directory.read_node()

@@ -58,7 +58,7 @@ from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WIT
 from raftcluster.membership.state.records import product_name, rejected
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import MERGE, DataDirectory, read_object, refusals
-from raftcluster.storage.host_state import State, check_finished, read_state
+from raftcluster.storage.host_state import HostState, check_finished, read_state
 from raftcluster.storage.local import LocalDatabase, LocalStore
 from raftcluster.storage.unmerged import read_extensions, write_parts
 from raftcluster.transport.handshake import NAME_THE_APP
@@ -75,7 +75,7 @@ type Progress = Callable[[str], None]
 
 def has_former_node(path: Path, token_id: str | None = None) -> bool:
     """Return True if `path` has a node to replace, and not one that a join with this token has made."""
-    if read_state(path) in (State.JOINING, State.REJOINING):
+    if read_state(path) in (HostState.JOINING, HostState.REJOINING):
         return True
     node = read_object(path / "node.json") if is_dir(path) else None
     return node is not None and not exists(path / "join.json") and token_id not in node.get(JOINED_WITH, ())
@@ -93,7 +93,7 @@ def join(
 ) -> Joined:
     """Replace the cluster of one in `path` with the member that `ask` creates in the directory that it is given."""
     with DataDirectory.open(path) as directory:
-        if read_state(path) is not State.JOINING:
+        if read_state(path) is not HostState.JOINING:
             old = _standalone_node(directory, product)
             new = exchange.staging_folder(directory, old) / "new"
             if has_former_node(new, token_id):  # An interrupted call has joined with another token.
@@ -157,7 +157,7 @@ def import_bundle(
     with as_owner():
         if not has_former_node(path):
             return None
-        if read_state(path) not in (State.JOINING, State.REJOINING):
+        if read_state(path) not in (HostState.JOINING, HostState.REJOINING):
             directory = DataDirectory.look(path)
             node = directory.read_node()
             if FORMER_BACKUP in node and (joined := joining.imported_earlier(path, bundle)):
@@ -171,7 +171,7 @@ def _import(
     path: Path, bundle: Bundle, folder: str | os.PathLike[str], application: Application, progress: Progress
 ) -> Joined:
     with DataDirectory.open(path) as directory:
-        if read_state(path) is not State.JOINING:
+        if read_state(path) is not HostState.JOINING:
             old = _standalone_node(directory, None)
             new = exchange.staging_folder(directory, old) / "new"
             with _saved(directory, old, application, progress) as (check, inventory):
@@ -186,7 +186,7 @@ def _import(
 def finish(path: Path) -> None:
     """Complete a join that was interrupted in step 3. That needs neither the token nor the cluster."""
     with DataDirectory.open(path) as directory:
-        if read_state(path) is State.JOINING:
+        if read_state(path) is HostState.JOINING:
             _finish(directory)
 
 
@@ -195,10 +195,10 @@ def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str,
     root = directory.path
     state = check_finished(root)
     old = directory.read_node()
-    if state is State.DESTROYING:
+    if state is HostState.DESTROYING:
         text = "the node was destroyed, but its teardown has not finished"
         raise StorageRefusal(text, subject=str(root), remedy=f"run {reuse_command(root)}, and try again")
-    if state is State.REMOVED:
+    if state is HostState.REMOVED:
         text = f"the node was removed from cluster {old['cluster']}"
         raise StorageRefusal(text, subject=str(root), remedy=f"first run {this_host_command(root)} --keep-data")
     peers = Keystore(directory, old["cluster_id"], old["node_id"]).trust().peers

@@ -43,7 +43,7 @@ from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import LEAVE, MERGE, DataDirectory, archive
-from raftcluster.storage.host_state import RECOVER, RESTORE, State, check_finished, read_state
+from raftcluster.storage.host_state import RECOVER, RESTORE, HostState, check_finished, read_state
 
 
 def decide(path: Path, application: Application, confirm: str, reason: str, author: str) -> None:
@@ -52,7 +52,7 @@ def decide(path: Path, application: Application, confirm: str, reason: str, auth
     See `host_teardown.destroy_host` for the errors.
     """
     with destruction.locked_for_teardown(path), DataDirectory.open(path) as directory:
-        if read_state(path) is State.LEAVING:  # Another command has just decided.
+        if read_state(path) is HostState.LEAVING:  # Another command has just decided.
             return
         node = directory.read_node()
         destruction.check_confirmed(node, confirm)
@@ -120,7 +120,7 @@ def has_other_members(path: Path) -> bool:
     """Return True if the node in `path` counts itself as one of several members. Leaving then makes two clusters."""
     directory = DataDirectory.look(path)
     node = directory.read_node()
-    if read_state(path) is State.REMOVED:
+    if read_state(path) is HostState.REMOVED:
         return False
     with suppress(RaftclusterError):  # A node with damaged certificates can leave, too.
         return bool(Keystore(directory, node["cluster_id"], node["node_id"]).trust().peers)

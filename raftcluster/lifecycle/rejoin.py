@@ -67,7 +67,7 @@ from raftcluster.storage.directory import (
     read_object,
 )
 from raftcluster.storage.former_records import FORMER, save_records
-from raftcluster.storage.host_state import REJOIN, State, check_finished, read_state
+from raftcluster.storage.host_state import REJOIN, HostState, check_finished, read_state
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
@@ -157,7 +157,7 @@ def rejoin(
     address = to_address(address, "address") if address else None
     invitation = None if token is None else Token.parse(str(token))
     with DataDirectory.open(path) as directory:
-        if read_state(directory.path) is not State.REJOINING:
+        if read_state(directory.path) is not HostState.REJOINING:
             check_finished(directory.path)
         decision = read_object(directory.path / REJOIN)
         old = exchange.old_node(directory, decision)

@@ -41,7 +41,7 @@ from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DataDirectory, archive, check_version
-from raftcluster.storage.host_state import State, check_finished, read_state
+from raftcluster.storage.host_state import HostState, check_finished, read_state
 from raftcluster.transport import sockets
 
 SYSTEMD_TIMEOUT: Final = 1.0
@@ -71,7 +71,7 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
     if is_silent:
         return _hanging(path, error, launcher)
     try:
-        if check_finished(path) is State.DESTROYING:
+        if check_finished(path) is HostState.DESTROYING:
             finish = launcher.run(launcher.me, "destroy", "--this-host")
             cause = f"the node in {path} was destroyed, but its teardown has not finished"
             return simple_step("no-node", cause, finish)
@@ -98,7 +98,7 @@ def step_instead_of_start(
     That is the case if it was removed, is seriously damaged, or was excluded after a rollback. `node` is the content of
     node.json. `examination` is None if the directory could not be examined.
     """
-    if read_state(directory.path) is State.REMOVED:
+    if read_state(directory.path) is HostState.REMOVED:
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
     if examination and examination.faults.keys() - _OPTIONAL_PARTS.keys():
         return _after_damage(directory, node, examination)
@@ -113,7 +113,7 @@ def refuse_removed(path: Path, *, ask: bool) -> None:
     """Raise `Removed` if the node in `path` was removed. If `ask` is true, also dial the members to find that out."""
     directory = DataDirectory.look(path)
     node = directory.read_node()
-    is_removed = read_state(path) is State.REMOVED
+    is_removed = read_state(path) is HostState.REMOVED
     if ask and not is_removed:
         with suppress(RaftclusterError):  # A damaged node cannot ask; its start reports the damage.
             is_removed = is_removed_by_peers(directory, node)

@@ -30,7 +30,7 @@ from raftcluster.internal.system.launcher import Launcher, clearing_advice, lock
 from raftcluster.lifecycle.teardown_steps import Step, other_steps
 from raftcluster.membership.teardown.cleanup import is_wiped
 from raftcluster.membership.teardown.destruction import unsigned_remedy
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 
 POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
@@ -73,7 +73,7 @@ def follow(
             report = read_progress()
         except (OutcomeUnknown, Unavailable, MissingPrivilege) as error:
             # A node that is tearing itself down writes the marker before it stops.
-            if not exists(socket) and read_state(directory) in (State.DESTROYING, State.EMPTY):
+            if not exists(socket) and read_state(directory) in (HostState.DESTROYING, HostState.EMPTY):
                 return last
             if not isinstance(error, NotRunning) or lock_holder(directory):
                 seen = time.monotonic()
@@ -101,7 +101,7 @@ def _unfinished(reason: str, directory: Path, remedy: str) -> InProgress:
 
 def wait_until_unlocked(directory: Path) -> None:
     """Wait until a stopping node has unlocked its directory. A timeout is not an error."""
-    end = time.monotonic() + (TEARDOWN_SECONDS if read_state(directory) is State.DESTROYING else STOP_SECONDS)
+    end = time.monotonic() + (TEARDOWN_SECONDS if read_state(directory) is HostState.DESTROYING else STOP_SECONDS)
     while lock_holder(directory) and time.monotonic() < end:
         threading.Event().wait(POLL_SECONDS)
 
@@ -114,13 +114,13 @@ def wait_until_removed(directory: Path) -> bool:
     """
     software_end = time.monotonic() + SOFTWARE_SECONDS
     end = time.monotonic() + TEARDOWN_SECONDS
-    while time.monotonic() < end and (exists(directory / "VERSION") or read_state(directory) is State.DESTROYING):
+    while time.monotonic() < end and (exists(directory / "VERSION") or read_state(directory) is HostState.DESTROYING):
         threading.Event().wait(POLL_SECONDS)
         if not _is_wiped(directory):
             software_end = time.monotonic() + SOFTWARE_SECONDS
         elif time.monotonic() > software_end:
             return False
-    if read_state(directory) is State.DESTROYING:
+    if read_state(directory) is HostState.DESTROYING:
         remedy = f"run {this_host_command(directory)}"
         text = "the data directory is not removed yet"
         raise with_code(InProgress, Rejected.code, text, subject=str(directory), remedy=remedy)

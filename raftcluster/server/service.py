@@ -42,7 +42,7 @@ from raftcluster.server.stoppable import LOOK_SECONDS, EndReason, Stoppable
 from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
 from raftcluster.status import OptionalStatus
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.handover import FormerServer, Handover
 
 if TYPE_CHECKING:
@@ -217,7 +217,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         """Form the cluster of the roster, if the directory is empty. See `Service.form`."""
         check_may_run_node(self._path)
         fill_closed_streams()  # The servers that answer in the meantime are closed while the node runs.
-        if self._roster is None or read_state(self._path) is not State.EMPTY:
+        if self._roster is None or read_state(self._path) is not HostState.EMPTY:
             return True
 
         def report(waiting: Waiting) -> None:

@@ -17,7 +17,7 @@ from raftcluster import Service
 from raftcluster.hosts.installation import installed_software
 from raftcluster.membership.teardown import cleanup
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from tests.support.clusters import SECONDS
 from tests.support.commands import run
 from tests.support.helpers import free_ports
@@ -199,6 +199,6 @@ def test_resumed_destroy_can_leave_the_program_installed(
     interrupt_teardown(path, "" if was_kept else str(program))
     plan = run(path, "destroy", "--this-host", "--dry-run", *options).stdout
     assert run(path, "destroy", "--this-host", *options).returncode == 0
-    is_kept = program.exists() and read_state(path) is not State.DESTROYING  # Without root, the marker stays.
+    is_kept = program.exists() and read_state(path) is not HostState.DESTROYING  # Without root, the marker stays.
     assert is_kept == (was_kept or bool(options))
     assert ("leave the program" in plan) == is_kept

@@ -12,7 +12,7 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.internal import failpoints
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
 
@@ -27,12 +27,12 @@ def table(heading):
 
 
 def test_diagram_and_table_have_every_state():
-    assert sorted(name for name, *_ in table("States")) == sorted(each.name for each in State)
-    assert set(re.findall(r"[A-Z]{2,}", PAGE.split("```")[1])) == {each.name for each in State}
+    assert sorted(name for name, *_ in table("States")) == sorted(each.name for each in HostState)
+    assert set(re.findall(r"[A-Z]{2,}", PAGE.split("```")[1])) == {each.name for each in HostState}
 
 
 def test_first_file_of_the_table_decides_the_state(tmp_path):
-    assert read_state(tmp_path / "missing") is read_state(tmp_path) is State.EMPTY
+    assert read_state(tmp_path / "missing") is read_state(tmp_path) is HostState.EMPTY
     for number, ((first, file, _), (second, other_file, _)) in enumerate(combinations(table("States"), 2)):
         path = tmp_path / str(number)
         path.mkdir()
@@ -53,14 +53,14 @@ def test_hosts_take_the_steps_of_the_table_and_no_others(tmp_path, monkeypatch):
         with lock:
             for path, before in states.items():
                 if (now := read_state(path)) is not before:
-                    steps.add(("" if now is State.DESTROYING else before.name, now.name))
+                    steps.add(("" if now is HostState.DESTROYING else before.name, now.name))
                     states[path] = now
 
     monkeypatch.setattr(failpoints, "reach", look)  # Each marker is written with a failpoint after it.
     with Cluster(2, replay=False) as cluster:
         first, third = cluster.path(0), tmp_path / "third"
         with lock:
-            states |= {first: State.MEMBER, third: State.EMPTY}
+            states |= {first: HostState.MEMBER, third: HostState.EMPTY}
         address = tuple(json.loads((first / "node.json").read_text())["listen"])
         place = {"node": "third", "listen": ("127.0.0.1", free_ports(1)[0])}
 
@@ -70,7 +70,7 @@ def test_hosts_take_the_steps_of_the_table_and_no_others(tmp_path, monkeypatch):
         def remove(path):
             with Node.open(path) as node:
                 cluster[0].members.remove(node.name)
-                eventually(lambda: read_state(path) is State.REMOVED)
+                eventually(lambda: read_state(path) is HostState.REMOVED)
             look()
 
         cluster[0].backup(tmp_path / "backup")
@@ -95,7 +95,7 @@ def test_hosts_take_the_steps_of_the_table_and_no_others(tmp_path, monkeypatch):
         cluster.kill(1)
         survivor = shutil.copytree(cluster.path(1), tmp_path / "survivor")
         with lock:
-            states[survivor] = State.MEMBER
+            states[survivor] = HostState.MEMBER
         raftcluster.backup.recover(survivor, confirm="test", force=True)
         look()
         with lock:

@@ -35,7 +35,7 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.storage.directory import DataDirectory, read_file
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.certificates import new_key
 from raftcluster.transport.ports import Address, Peer
 from tests.support.certificate_simulator import three_voters
@@ -277,7 +277,7 @@ def test_destroy_can_be_resumed_after_a_disk_full_error(
         patched.setattr(Archive, "_write", full)
         with pytest.raises(Refusal, match="No space left"):
             destruction.finish(destroyed.directory.path, system_log=SystemLog(None, None))
-    assert read_state(destroyed.directory.path) is State.DESTROYING
+    assert read_state(destroyed.directory.path) is HostState.DESTROYING
     destruction.finish(destroyed.directory.path, system_log=SystemLog(None, None))
     assert not destroyed.directory.path.exists()
 

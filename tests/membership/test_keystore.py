@@ -31,7 +31,7 @@ from raftcluster.membership.state.records import ClusterFacts
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore, StoredTrust
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.certificates import issue, issue_root, new_key, subject_of, verify_leaf
 from raftcluster.transport.ports import Peer
 from raftcluster.transport.tls import Credentials
@@ -364,7 +364,7 @@ def test_wipe_completes_after_repeated_interruptions(tmp_path: Path, monkeypatch
         while allowed < 4:
             with pytest.raises(OSError, match="crash"):
                 cleanup.wipe(path)
-            assert read_state(path) is State.DESTROYING
+            assert read_state(path) is HostState.DESTROYING
             allowed += 1
     assert removed[0] == "certificates", "what gives access goes first"
     cleanup.wipe(path)

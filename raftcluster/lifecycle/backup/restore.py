@@ -58,7 +58,7 @@ from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import STARTED, DataDirectory, sync_directory
-from raftcluster.storage.host_state import RESTORE, State, read_state
+from raftcluster.storage.host_state import RESTORE, HostState, read_state
 from raftcluster.storage.ports import Chunk
 from raftcluster.storage.tables import LmdbTableStore
 from raftcluster.transport.handshake import NAME_THE_APP
@@ -227,7 +227,7 @@ def restore(
 def _begin_directory(path: Path, backup: Path) -> DataDirectory:
     """Open a new data directory, or one left unfinished by an earlier restore."""
     try:
-        return DataDirectory.begin(path, lambda root: read_state(root) is State.RESTORING)
+        return DataDirectory.begin(path, lambda root: read_state(root) is HostState.RESTORING)
     except StorageRefusal as error:
         if os.path.exists(path / "VERSION") or path_within(backup, path) is not None:
             error.remedy = _how_to_make_room(Path(os.path.abspath(path)), backup)

@@ -41,7 +41,7 @@ from raftcluster.membership.reporting.two_hosts import two_hosts_note
 from raftcluster.membership.teardown.tombstone import Archive, find_tombstone
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import DataDirectory, archive, read_object
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import make_request, new_key
 from raftcluster.transport.handshake import JOIN, NO_CLUSTER
@@ -442,4 +442,4 @@ class EmptyHost:
 
 
 def _is_empty(path: Path) -> bool:
-    return read_state(path) is State.EMPTY
+    return read_state(path) is HostState.EMPTY

@@ -166,14 +166,13 @@ class Mark:
         """Raise `StorageRefusal` if the directory, which is empty, must not get a new cluster of one."""
         cluster = self.cluster()
         if volume := self.unmounted_volume():
-            text = f"this host's data was on a volume at {volume}, which is not mounted"
-            remedy = f"mount {volume}"
+            text = "the volume of this host's data is not mounted"
+            remedy = f"mount {volume}, or delete {self.file} to start alone without that data"
         elif cluster or self._read() == {}:
             text = f"this host was a member of cluster {cluster or '(unknown)'}, but its data directory is empty"
-            remedy = "bring its data back, join with the token of `raftcluster members replace`, or restore a backup"
+            remedy = f"bring its data back, or delete {self.file} to start alone without it"
         else:
             return
-        remedy += f"; to start alone without that data, delete {self.file}"
         raise StorageRefusal(text, subject=str(self._directory), remedy=remedy)
 
     def is_of_standalone_host(self) -> bool:

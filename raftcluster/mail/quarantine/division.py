@@ -37,7 +37,16 @@ from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.mail.quarantine import machine
 from raftcluster.mail.quarantine.copies.copies import STREAM, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.held_mail import KEY
-from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, MessageState, QuarantineMachine
+from raftcluster.mail.quarantine.machine import (
+    ID_BYTES,
+    NAME,
+    RELEASES,
+    STATES,
+    Content,
+    HeldMessage,
+    MessageState,
+    QuarantineMachine,
+)
 from raftcluster.mail.quarantine.merging import dropped_batches
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
@@ -161,7 +170,8 @@ class MessageDivision(Divisible):
             if is_elsewhere(message_id, state)
             or (message_id.hex() not in files and _needs_file(machine.decode_message(tables, message_id, state)))
         }
-        machine.end_division(tables, dropped)
+        releases = [key for key, _ in all_rows(tables, RELEASES) if key[:ID_BYTES] in dropped]
+        machine.end_division(tables, dropped, releases)
         if names := files.intersection(map(bytes.hex, dropped)):
             DataDirectory.look(directory).make_folder(parts := directory / MERGE / node_id)
             write_parts(parts, NAME, dropped_batches(names, time.time()))

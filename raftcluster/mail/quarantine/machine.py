@@ -71,7 +71,6 @@ from raftcluster.internal.machines.machine_parts import (
     put_number,
     read_number,
 )
-from raftcluster.internal.merging import all_rows
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import limits
@@ -581,13 +580,14 @@ def read_keeper(tables: ReadTables, message_id: bytes) -> str:
     return (tables.get(STATE, _KEEPER + message_id) or b"").decode()
 
 
-def end_division(tables: Tables, dropped: Mapping[bytes, bytes]) -> None:
+def end_division(tables: Tables, dropped: Mapping[bytes, bytes], releases: Sequence[bytes]) -> None:
     """Remove the messages that live on in another cluster, and the rows that say which host keeps which message.
 
-    `dropped` has their rows in `states`, by id. No audit entry is made, which would say that they were dealt with.
+    `dropped` has their rows in `states` by id, and `releases` their keys in that table. No audit entry is made, because
+    it would say that they were dealt with.
     """
     count, total = read_usage(tables)
-    for key in [key for key, _ in all_rows(tables, RELEASES) if key[:ID_BYTES] in dropped]:
+    for key in releases:
         tables.delete(RELEASES, key)
     for message_id, row in dropped.items():
         _, expires, _, size = codec.unpack(row)

@@ -84,7 +84,7 @@ from raftcluster.storage.directory import (
     read_object,
     refusals,
 )
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import (
     Token,
@@ -412,7 +412,7 @@ def _earlier_result(path: Path, arguments: list[Value]) -> Joined | None:
     node = read_object(path / "node.json") if is_dir(path) else None
     if node is None or node.get(JOINED_WITH) != arguments or exists(path / "join.json"):
         return None
-    if read_state(path) in (State.REMOVED, State.DESTROYING):
+    if read_state(path) in (HostState.REMOVED, HostState.DESTROYING):
         return None
     return stored_result(path, node)
 
@@ -431,7 +431,7 @@ def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:
     try:
         return DataDirectory.begin(path, lambda root: exists(root / "join.json"))
     except StorageRefusal as error:
-        if os.path.exists(Path(path, "node.json")) and read_state(path) is State.MEMBER:
+        if os.path.exists(Path(path, "node.json")) and read_state(path) is HostState.MEMBER:
             error.remedy = f"stop the node in {path} and add --keep-data, or delete it with {reuse_command(path)}"
         raise
 

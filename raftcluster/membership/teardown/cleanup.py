@@ -43,7 +43,7 @@ from raftcluster.storage.directory import (
     read_object,
     sync_directory,
 )
-from raftcluster.storage.host_state import State, read_state
+from raftcluster.storage.host_state import HostState, read_state
 
 MARKER: Final = TEARDOWN_MARKER
 _REMOVED_FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "tables", "log", "local")
@@ -76,7 +76,7 @@ def mark(directory: DataDirectory, event_id: str, software: str = "", node: Mapp
 def find_marker(path: str | os.PathLike[str]) -> TeardownMarker | None:
     """Return the teardown marker, or None if there is none. Raises `StorageFailed` if it is damaged."""
     file = Path(path) / MARKER
-    content = read_object(file) if read_state(path) is State.DESTROYING else None
+    content = read_object(file) if read_state(path) is HostState.DESTROYING else None
     if content is None:
         return None
     content = {"software": "", **content}
