@@ -224,8 +224,8 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     "--marks",
     type=click.Path(),
     metavar="DIR",
-    help="With --peers: folder for the file that records that this host was a member. Choose a folder on a different "
-    "volume from the data directory.",
+    help="With --peers or --standalone: folder for the file that records that this host was a member. Choose a folder "
+    "on a different volume from the data directory.",
     show_default="beside the data directory",
 )
 @_option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
@@ -283,11 +283,11 @@ def serve(
     directory = data_directory()
     fill_closed_streams()
     refuse_foreign_links(directory)
-    founding = {"mail": not no_mail, "firewall": wants_firewall is not False}
     if standalone:
-        settings["standalone"] = _standalone(settings, listen, advertise, **founding)
+        settings["standalone"] = _standalone(settings, listen, advertise, mail=not no_mail, firewall=wants_firewall)
     else:
-        settings |= {"roster": _roster(settings, listen, **founding), "listen": listen, "advertise": advertise}
+        settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
+        settings |= {"listen": listen, "advertise": advertise}
     if no_mail and settings.get("roster") is None:
         raftcluster.existing_node(directory, mail=False)  # --no-mail cannot remove mail from a cluster.
     if settings["workers"] is None:  # `Service` has the default, and would take None for "no socket".
@@ -398,7 +398,7 @@ def _standalone(
     advertise: tuple[str, int] | None,
     *,
     mail: bool,
-    firewall: bool,
+    firewall: bool | None,
 ) -> raftcluster.Standalone:
     """Remove the options for forming a cluster from `settings`, and return their `Standalone`."""
     name, node, *of_roster = map(settings.pop, ("name", "node", "peers", "observers", "secret_file"))

@@ -53,7 +53,6 @@ from raftcluster.calls.remote_stream import (
     listing,
 )
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError
 from raftcluster.internal.offers import OfferOptions, offer_of
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.records import Decoder, decoder
@@ -127,16 +126,9 @@ class NodeOnly:
 
 
 class CallTable:
-    """The calls of one feature. See `SocketCall` and `CallFields` for the options with which a call is declared."""
+    """The calls of one feature. See `OfferOptions` and `Conversion` for the options with which a call is declared."""
 
-    def __init__(self, errors: Mapping[str, type[RaftclusterError]] | None = None, *, workers: bool = True) -> None:
-        """Create a table.
-
-        `errors` maps codes to the feature's error classes, which clients then raise. `workers` is the default of that
-        option for the calls that get a method.
-        """
-        self._workers = workers
-        self.errors = errors or {}
+    def __init__(self) -> None:
         self._calls: dict[str, SocketCall] = {}
 
     def __iter__(self) -> Iterator[SocketCall]:
@@ -270,7 +262,7 @@ class CallTable:
         return method
 
     def _add(self, name: str, api: Run, fields: Mapping[str, Any]) -> SocketCall:
-        options: dict[str, Any] = {"workers": self._workers, **offer_of(api), **fields}
+        options: dict[str, Any] = {**offer_of(api), **fields}
         if options.get("is_awaited"):
             path, _, method = name.rpartition(".")
             awaited = attrgetter(f"{path}.{_asyncio_name(method)}")

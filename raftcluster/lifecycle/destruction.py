@@ -52,18 +52,18 @@ from raftcluster.internal.offers import offered
 from raftcluster.internal.reporting.loggers import get_queued_logger
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
-from raftcluster.internal.system.launcher import CLEARING_ADVICE, local_command, this_host_command
+from raftcluster.internal.system.launcher import local_command, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.teardown_steps import Step, describe, from_notes, other_steps, removal
-from raftcluster.lifecycle.teardown_watch import unreached_error
+from raftcluster.lifecycle.teardown_watch import unreached_error, unreached_steps
 from raftcluster.membership.api import PING_TIMEOUT, POLL_INTERVAL, administer, check_note, cluster_info, read
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.joining.node_record import LEFT
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
-from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
+from raftcluster.membership.teardown.destruction import unsigned_remedy
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone, signatures_awaited
@@ -71,6 +71,7 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DESTROYED, DataDirectory, archive, node_names, refusals, replace_file
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import TlsStream
 
@@ -80,10 +81,6 @@ _PLAN_OPTIONS: Final = ("keep_software", "keep_data")
 """The keys that a request for a member's teardown plan may have besides "plan". Each is present only if it is true."""
 _DISK_FULL: Final = "cannot keep its data, because its disk is full"
 """The whole plan of a member that refuses. The text is part of the protocol with members of 2.0."""
-UNREACHED: Final = (
-    f"is down, and learns of this only if a node runs on another of these hosts when it returns; "
-    f"otherwise, on that host, {CLEARING_ADVICE}"
-)
 REACH_SECONDS: Final = 2.0
 """How long `destroy` waits for a member that has no link. That is enough to replace a link."""
 QUORUM_SECONDS: Final = 5.0
@@ -226,7 +223,7 @@ class ClusterDestruction:
                 "endorsement-needed",
                 f"too few members are up to sign the tombstone; down: {', '.join(down)}",
                 subject=cluster_info(view).name,
-                remedy=UNSIGNED_REMEDY,
+                remedy=unsigned_remedy(),
             )
 
     @offered()
@@ -321,7 +318,7 @@ class ClusterDestruction:
             return list(pool.map(lambda member: self._plan_of(member, options), members))
 
     def _plan_of(self, member: Member, options: Mapping[str, bool]) -> dict[str, Value]:
-        steps = other_steps(UNREACHED)
+        steps = unreached_steps()
         reached = False
         try:
             own = member.node_id == self._host.id
@@ -588,17 +585,6 @@ def _finish_locked(
         recorder.close()
 
 
-def refuse_destroyed(path: str | os.PathLike[str], system_log: SystemLog | None, nft: Nft | None) -> None:
-    """If the directory is marked as destroyed, `finish` its teardown and raise `Refusal`."""
-    if cleanup.is_marked(path):
-        finish(path, system_log=system_log, nft=nft)
-        raise Refusal(
-            "the node was destroyed; what was left of it has been removed",
-            subject=str(path),
-            remedy=f"create a new one in {path} with `raftcluster init` or `raftcluster join`",
-        )
-
-
 def bury(
     path: str | os.PathLike[str], tombstone: bytes, *, outlet: SystemLog | None = None, nft: Nft | None = None
 ) -> str:
@@ -657,7 +643,11 @@ def finish_stopped(
     """Like `finish`, but if run as root, also remove the software, as the supervisor of a running node would."""
     finish(path, system_log=system_log, nft=nft)
     # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.
-    if os.geteuid() == 0 and cleanup.is_marked(path) and (prefix := installed_software.prefix_for(path)):
+    if (
+        os.geteuid() == 0
+        and read_state(path) is HostState.DESTROYING
+        and (prefix := installed_software.prefix_for(path))
+    ):
         installed_software.remove(prefix)
 
 

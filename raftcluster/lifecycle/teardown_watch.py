@@ -23,12 +23,14 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.events.log import read_events
-from raftcluster.internal.error_classes import recast
+from raftcluster.internal.error_classes import with_code
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import CLEARING_ADVICE, Launcher, lock_holder, this_host_command
-from raftcluster.membership.teardown.cleanup import MARKER, is_wiped
-from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
+from raftcluster.internal.system.launcher import Launcher, clearing_advice, lock_holder, this_host_command
+from raftcluster.lifecycle.teardown_steps import Step, other_steps
+from raftcluster.membership.teardown.cleanup import is_wiped
+from raftcluster.membership.teardown.destruction import unsigned_remedy
+from raftcluster.storage.host_state import HostState, read_state
 
 POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
@@ -49,11 +51,17 @@ Report = Mapping[str, Any]
 
 
 def follow(
-    read_progress: Callable[[], Report], socket: Path, directory: Path, on_change: Callable[[Report], None]
+    read_progress: Callable[[], Report],
+    socket: Path,
+    directory: Path,
+    on_change: Callable[[Report], None],
+    *,
+    keep_software: bool = False,
 ) -> Report:
     """Wait until the node has removed its control socket, and return its last report, which may be empty.
 
-    `on_change` is called with each report that differs from the previous one.
+    `on_change` is called with each report that differs from the previous one. `keep_software` is the
+    operator's choice, which the remedies repeat.
 
     Raises:
         InProgress: The tombstone lacks signatures, the node died, or it did not stop in time.
@@ -65,12 +73,13 @@ def follow(
             report = read_progress()
         except (OutcomeUnknown, Unavailable, MissingPrivilege) as error:
             # A node that is tearing itself down writes the marker before it stops.
-            if not exists(socket) and (exists(directory / MARKER) or not exists(directory / "node.json")):
+            if not exists(socket) and read_state(directory) in (HostState.DESTROYING, HostState.EMPTY):
                 return last
             if not isinstance(error, NotRunning) or lock_holder(directory):
                 seen = time.monotonic()
             elif time.monotonic() - seen > ABSENT_SECONDS:
-                remedy = f"{Launcher.find(directory).how_to('start')}, or run {this_host_command(directory)}"
+                command = this_host_command(directory, keep_software=keep_software)
+                remedy = f"{Launcher.find(directory).how_to('start')}, or run {command}"
                 raise _unfinished("this node stopped before its teardown", directory, remedy) from error
         else:
             if report != last:
@@ -79,7 +88,8 @@ def follow(
             seen = time.monotonic()
         threading.Event().wait(POLL_SECONDS)
     if len(last.get("signed", ())) < last.get("needed", 0):
-        raise _unfinished("too few voters have signed the tombstone", directory, UNSIGNED_REMEDY)
+        remedy = unsigned_remedy(this_host_command(None, keep_software=keep_software))
+        raise _unfinished("too few voters have signed the tombstone", directory, remedy)
     raise _unfinished(
         f"it has not finished after {TEARDOWN_SECONDS:.0f} s", directory, "run `raftcluster destroy` again"
     )
@@ -91,7 +101,7 @@ def _unfinished(reason: str, directory: Path, remedy: str) -> InProgress:
 
 def wait_until_unlocked(directory: Path) -> None:
     """Wait until a stopping node has unlocked its directory. A timeout is not an error."""
-    end = time.monotonic() + (TEARDOWN_SECONDS if exists(directory / MARKER) else STOP_SECONDS)
+    end = time.monotonic() + (TEARDOWN_SECONDS if read_state(directory) is HostState.DESTROYING else STOP_SECONDS)
     while lock_holder(directory) and time.monotonic() < end:
         threading.Event().wait(POLL_SECONDS)
 
@@ -102,20 +112,18 @@ def wait_until_removed(directory: Path) -> bool:
     Raises:
         Rejected: The removal of the data started, but did not finish in time.
     """
-    marker = directory / MARKER
     software_end = time.monotonic() + SOFTWARE_SECONDS
     end = time.monotonic() + TEARDOWN_SECONDS
-    while time.monotonic() < end and (exists(directory / "VERSION") or exists(marker)):
+    while time.monotonic() < end and (exists(directory / "VERSION") or read_state(directory) is HostState.DESTROYING):
         threading.Event().wait(POLL_SECONDS)
         if not _is_wiped(directory):
             software_end = time.monotonic() + SOFTWARE_SECONDS
         elif time.monotonic() > software_end:
             return False
-    if exists(marker):
+    if read_state(directory) is HostState.DESTROYING:
         remedy = f"run {this_host_command(directory)}"
-        raise recast(
-            Rejected("the data directory is not removed yet", subject=str(directory), remedy=remedy), InProgress
-        )
+        text = "the data directory is not removed yet"
+        raise with_code(InProgress, Rejected.code, text, subject=str(directory), remedy=remedy)
     return True
 
 
@@ -140,11 +148,19 @@ def unconfirmed_members(directory: Path, event_id: str) -> list[str]:
     return [name for fields in found if fields["event_id"] == event_id for name in fields["members"]]
 
 
-def unreached_error(names: Sequence[str], event_id: str) -> Incomplete:
+def unreached_steps(*, keep_software: bool = False) -> list[Step]:
+    """Return the plan of a member that does not answer."""
+    return other_steps(
+        "is down, and learns of this only if a node runs on another of these hosts when it returns; "
+        f"otherwise, on that host, {clearing_advice(this_host_command(None, keep_software=keep_software))}"
+    )
+
+
+def unreached_error(names: Sequence[str], event_id: str, *, keep_software: bool = False) -> Incomplete:
     """Return the error for a destruction that goes ahead, although it has not reached the members `names`."""
     return Incomplete(
         "the cluster has ended, but these hosts were not reached, and may still have its data and keys: "
         f"{', '.join(names)}",
         subject=event_id,
-        remedy=f"on each of them, {CLEARING_ADVICE}",
+        remedy=f"on each of them, {clearing_advice(this_host_command(None, keep_software=keep_software))}",
     )
