@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
@@ -20,13 +19,11 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.internal import limits
 from raftcluster.internal.system import forks
-from raftcluster.transport.sockets import Socket
+from raftcluster.transport.sockets import Socket, receive_sockets, send_sockets
 
 _FAREWELL_SECONDS: Final = 1.0
 """How long `close` waits for the former servers to send their last answers."""
 _POLL_SECONDS: Final = 0.01
-_MAX_LISTENERS: Final = 253
-"""The kernel's limit on the descriptors in one message."""
 
 _current: Final[ContextVar[Handover | None]] = ContextVar("raftcluster.handover", default=None)
 
@@ -78,9 +75,9 @@ class Handover:
         if self._predecessor is None:
             return
         with self._predecessor:
-            message, descriptors, _, _ = socket.recv_fds(self._predecessor, limits.MIB, _MAX_LISTENERS)
-            for address, descriptor in zip(json.loads(message), descriptors, strict=True):
-                with Socket(fileno=descriptor) as inherited:
+            addresses, listeners = receive_sockets(self._predecessor)
+            for address, inherited in zip(json.loads(addresses), listeners, strict=True):
+                with inherited:
                     self._listeners.setdefault(address, []).append(_duplicate(inherited))
             if self._listeners:
                 self.begin_restart()
@@ -173,7 +170,7 @@ class Handover:
         kept = [(address, each) for address, listeners in self._listeners.items() for each in listeners]
         addresses = json.dumps([address for address, _ in kept]).encode()
         with suppress(ConnectionError):  # The new process has failed, or is no longer wanted.
-            socket.send_fds(successor, [addresses], [each.fileno() for _, each in kept])
+            send_sockets(successor, addresses, [each for _, each in kept])
             start_successor()
             if kept:
                 successor.recv(1)

@@ -445,6 +445,22 @@ def send_datagram(path: str, data: bytes) -> None:
         sender.sendto(data, path)
 
 
+def unix_pair() -> list[int]:
+    """Return the descriptors of two connected Unix sockets."""
+    return [each.detach() for each in socket.socketpair()]
+
+
+def send_sockets(channel: Socket, message: bytes, sent: Iterable[Socket]) -> None:
+    """Send a short message with copies of sockets to another process. Raises `OSError`."""
+    socket.send_fds(channel, [message], [each.fileno() for each in sent])
+
+
+def receive_sockets(channel: Socket) -> tuple[bytes, list[Socket]]:
+    """Return the message and the sockets of `send_sockets`. Raises `OSError`."""
+    message, descriptors, _, _ = socket.recv_fds(channel, limits.MIB, maxfds=253)  # Linux sends no more than that.
+    return message, [Socket(fileno=each) for each in descriptors]
+
+
 def bind_unix(path: str) -> Socket:
     """Return a non-blocking Unix socket that is bound to `path` but not yet listening. Raises `OSError`."""
     listener = socket.socket(socket.AF_UNIX)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import os
 import select
-import socket
 import subprocess
 import threading
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,6 +16,7 @@ from raftcluster.internal.closing import open_descriptor
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import forks
 from raftcluster.server.stoppable import LOOK_SECONDS
+from raftcluster.transport.sockets import unix_pair
 
 log = get_logger("raftcluster.service")
 
@@ -59,8 +59,7 @@ class NodeProcess:
                 # Both ends stay open: closing either would release the lock, and a write cannot raise SIGPIPE.
                 standard_input, self._orders = _closed_by(os.pipe(), until_release, until_release)
                 self._reports, reporting = _closed_by(os.pipe(), until_read, until_started)
-                pair = [each.detach() for each in socket.socketpair()]
-                self.for_successor, to_successor = _closed_by(pair, self._until_replaced, until_started)
+                self.for_successor, to_successor = _closed_by(unix_pair(), self._until_replaced, until_started)
             fcntl.lockf(self._orders, fcntl.LOCK_EX)
             passed = [reporting, to_successor, *([predecessor.for_successor] if predecessor else [])]
             # In a session of its own, the child gets no signal from the terminal, such as Ctrl-C or Ctrl-Z.
