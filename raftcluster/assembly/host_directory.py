@@ -176,7 +176,7 @@ class HostDirectory:
             raise Rejected(text, subject="firewall", remedy="change it there")
         else:
             own |= {"node": host.node, "listen": host.listen, "advertise": host.advertise, "realm": host.realm}
-        return {**own, **options, **self._code(), "keep_data": True}
+        return {**own, **options, **self.code(), "keep_data": True}
 
     def join(self, member: Mapping[str, Any], **given: Any) -> Joined:
         """Call `raftcluster.join`. `member` is the result of `new_member`."""
@@ -191,9 +191,9 @@ class HostDirectory:
 
     def import_bundle(self, folder: str | os.PathLike[str], progress: Callable[[str], None]) -> Joined:
         """Call `raftcluster.import_bundle`."""
-        return operations.import_bundle(self.path, folder, progress=progress, **self._code())
+        return operations.import_bundle(self.path, folder, progress=progress, **self.code())
 
-    def _code(self) -> dict[str, Any]:
+    def code(self) -> dict[str, Any]:
         """Return the application as the arguments of a public function."""
         _, machines, extensions, features = self._application
         return {"machines": machines, "extensions": extensions, "features": features or ()}

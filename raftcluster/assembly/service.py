@@ -140,17 +140,7 @@ class Service(CoreService[Node]):
         self._extensions = settings.get("extensions", ())
         self._open: Callable[..., Node] = partial(Node.open, path, product=product, **settings)
         self._ready_seconds = ready_seconds
-
-        def join_as_this_program(*arguments: Any, **named: Any) -> object:
-            return join(
-                *arguments,
-                machines=settings.get("machines", ()),
-                extensions=self._extensions,
-                features=settings.get("features") or (),
-                arbiter=bool(settings.get("arbiter")),
-                **named,
-            )
-
+        self._directory = HostDirectory(Path(path).absolute(), standalone, product, marks, settings)
         super().__init__(
             path,
             workers=workers,
@@ -161,12 +151,11 @@ class Service(CoreService[Node]):
             marks=marks,
             product=product,
             roster=roster,
-            join=join_as_this_program,
+            join=partial(join, arbiter=bool(settings.get("arbiter")), **self._directory.code()),
             notify=notify,
             dedicated=dedicated,
             give_up_vote=give_up_vote,
         )
-        self._directory = HostDirectory(self._path.absolute(), standalone, product, marks, settings)
         self._may_restart = standalone is not None
         self._restarter: Restarter | None = None
         self._predecessor: Socket | None = None
