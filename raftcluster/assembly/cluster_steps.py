@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.assembly.remote_cluster import CALLS, HostState
+from raftcluster.assembly.remote_cluster import CALLS, Standing
 from raftcluster.assembly.restarts import Restarter, read_own_view
 from raftcluster.codec import Value
 from raftcluster.errors import (
@@ -63,7 +63,7 @@ class ClusterSteps:
     def _node(self) -> NodeBackend:
         return self._restarter.node
 
-    def state(self) -> HostState:
+    def state(self) -> Standing:
         """Implement `ClusterHost.state`."""
         node = self._node
         view, _ = read_own_view(node)
@@ -133,9 +133,18 @@ class ClusterSteps:
             # An interrupted join may have used the token, with which only that join can go on.
             if not self._has_begun_to_join():
                 join(dry_run=True, progress=lambda text: None)
-            return self._restarter.restart(join)
+            return self._restart_to_join(join, notes)
 
         return notes.with_result(self._restarter.take(step))
+
+    def _restart_to_join(self, join: Callable[[], joining.Joined], notes: _Notes) -> joining.Joined:
+        """Save the host's data while its node still decides mail, by its own table. Then restart it for `join`."""
+        self._restarter.handover.begin_restart()
+        try:
+            self._node.save_for_join(notes.add)
+        except Exception as error:  # noqa: BLE001 - The node must be restarted, and `join` then tries again.
+            log_progress(f"the data cannot be saved before the node stops: {error}")
+        return self._restarter.restart(join)
 
     def _preview(self, join: Callable[..., joining.Joined]) -> joining.Joined:
         """Make a dry run. A wizard repeats it along with an interrupted join, which may have used the token."""
@@ -177,7 +186,7 @@ class ClusterSteps:
                 if joined is not None or not self._has_begun_to_join():
                     text = "these certificates answer no open request of this host"
                     raise rejected("wrong-bundle", text, subject=self._node.api.name, remedy="make a new request")
-                return self._restarter.restart(partial(self._directory.import_bundle, folder, notes.add))
+                return self._restart_to_join(partial(self._directory.import_bundle, folder, notes.add), notes)
 
         return notes.with_result(self._restarter.take(step))
 
@@ -189,7 +198,7 @@ class ClusterSteps:
 
     def _has_begun_to_join(self) -> bool:
         node = self._node
-        return exists(exchange.staging_folder(node.directory, node.metadata))
+        return exists(exchange.staging_folder(node.directory, node.metadata) / "new")
 
     def _check_alone(self) -> None:
         view, _ = read_own_view(self._node)

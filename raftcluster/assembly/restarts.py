@@ -24,11 +24,10 @@ from raftcluster.lifecycle.last_failure import note_failure
 from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.records import Invitation
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
-from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.trust.recovery_statement import given_up_members
 from raftcluster.node.backend import NodeBackend
 from raftcluster.node.firewall_rules import RemovalWatch
-from raftcluster.storage.directory import knows_removal
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.handover import Handover
 
 log = get_queued_logger("raftcluster.service")
@@ -46,6 +45,7 @@ class NodeRunner(NamedTuple):
     node: Callable[[], NodeBackend]
     start_node: Callable[[], None]
     stop_node: Callable[[], None]
+    needs_new_process: Callable[[], bool]
     end_wait: Callable[[], None]
 
 
@@ -70,15 +70,12 @@ class Restarter:
         """False once the service has ended."""
         self.failure: Exception | None = None
         """The error that has prevented a restart."""
-        self.next_process: dict[str, str] | None = None
-        """If the node has to go on in a new process, the environment variables which that process needs."""
         self._service = service
         # None only wakes the thread.
         self._steps: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         self._is_closing = False
         self._has_finished = False
         """Unlike `not is_running`, it is False during the start, when the first calls already arrive."""
-        self._needs_new_process = False
         self._is_being_removed = False
         self._check_port_at = 0.0
 
@@ -98,9 +95,7 @@ class Restarter:
             self.is_running = True
             self._thread = run_on_thread("raftcluster-restarts", self._run)
         except BaseException:
-            self.is_running = False
-            self._has_finished = True
-            self.handover.close()
+            self._finish()
             raise
 
     def follow(self, node: NodeBackend) -> None:
@@ -119,7 +114,8 @@ class Restarter:
         def is_ending() -> bool:
             is_removed = self._is_being_removed or isinstance(node.api.failure, Removed)
             is_leaving = applier.is_dismantled or node.is_leaving()
-            return is_leaving or (is_removed and self.handover.survives_removal)
+            has_other_seed = hash_seed.is_outdated(replication.seed.record)
+            return is_leaving or has_other_seed or (is_removed and self.handover.survives_removal)
 
         replication.runtime.on_apply("cluster", on_members_changed)
         replication.runtime.on_end(partial(self._steps.put, None))
@@ -161,14 +157,11 @@ class Restarter:
         finally:
             try:
                 self.directory.prepare()
-                # A process takes its hash seed when it starts, and the cluster that it has joined has another.
-                seed = hash_seed.read(self.directory.path)
-                self._needs_new_process = seed is not None and hash_seed.is_outdated(seed)
-                if not self._needs_new_process:
-                    self._start_node()
+                self._start_node()
             except Exception as error:
                 self.failure = error
-                raise
+                if not self._service.needs_new_process():
+                    raise
 
     def keep_port_open(self) -> None:
         """Leave the port open for now, as when an invitation is about to be made."""
@@ -215,7 +208,7 @@ class Restarter:
             self._finish()
 
     def _is_over(self) -> bool:
-        if self._is_closing or self._needs_new_process or self.failure is not None:
+        if self._is_closing or self.failure is not None:
             return True
         return (self.node.api.closed or self.node.api.failure is not None) and not self._has_lost_cluster()
 
@@ -234,17 +227,16 @@ class Restarter:
                     done.set_exception(error)
 
     def _finish(self) -> None:
+        is_passing_on = self._service.needs_new_process()
         try:
-            if self.failure is not None:
-                note_failure(self.directory.path, self.failure)
-            if self._needs_new_process and not self._is_closing:
-                self.next_process = self.handover.pass_to_next_process()
-            else:
+            if not is_passing_on:
+                if self.failure is not None:
+                    note_failure(self.directory.path, self.failure)
                 self.handover.close()
         finally:
             self.is_running = False
             self._has_finished = True
-        if self.next_process is not None:
+        if is_passing_on:
             self._service.end_wait()
 
     def _close_unused_port(self) -> None:
@@ -262,8 +254,9 @@ class Restarter:
         try:
             self._service.start_node()
         except Removed, Unavailable:
-            is_removed = knows_removal(path) and self.directory.standalone is not None
-            if not (is_removed or cleanup.is_leaving(path) or self.directory.cluster_id() != cluster_id):
+            state = read_state(path)
+            is_removed = state is HostState.REMOVED and self.directory.standalone is not None
+            if not (is_removed or state is HostState.LEAVING or self.directory.cluster_id() != cluster_id):
                 raise
             self.directory.prepare()
             self._service.start_node()

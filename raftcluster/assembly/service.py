@@ -4,7 +4,9 @@ __lazy_modules__ = [
     "raftcluster.assembly.cluster_steps",
     "raftcluster.assembly.operations",
     "raftcluster.assembly.restarts",
+    "raftcluster.lifecycle.firewall_choice",
     "raftcluster.lifecycle.forming.mark",
+    "raftcluster.lifecycle.readdress",
     "raftcluster.lifecycle.standalone",
 ]
 
@@ -27,12 +29,16 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.app import expands_app
-from raftcluster.lifecycle.forming.mark import MarkAlarm
+from raftcluster.lifecycle.firewall_choice import set_firewall
+from raftcluster.lifecycle.forming.mark import MarkKeeper
+from raftcluster.lifecycle.readdress import readdress
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.node.backend import NodeBackend
 from raftcluster.server.service import CoreService
 from raftcluster.server.stoppable import EndReason
 from raftcluster.transport.handover import Handover
+from raftcluster.transport.ports import Address
+from raftcluster.transport.sockets import Socket
 
 if TYPE_CHECKING:
     from raftcluster.mail.policy.extension import PolicyExtension
@@ -94,9 +100,9 @@ class Service(CoreService[Node]):
             read_group: A group that may read the status.
             change_group: A group that may also change the configuration and the greylist.
             web: The address of the status page and the metrics; None for no web server.
-            marks: With a `roster`, the folder for the marker file that records that this host was a member, and keeps
-                it from founding a second cluster. It should not be on the same volume as `path`. With None, the file is
-                placed next to `path`.
+            marks: With a `roster` or `standalone`, the folder for the marker file that records that this host was a
+                member, and keeps it from founding a second cluster. It should not be on the same volume as `path`. With
+                None, the file is placed next to `path`.
             product: As for `Node.open`.
             notify: Notify systemd when the service has started.
             dedicated: The process runs nothing else, so tune malloc, the garbage collector and the open-file limit.
@@ -132,17 +138,7 @@ class Service(CoreService[Node]):
         self._extensions = settings.get("extensions", ())
         self._open: Callable[..., Node] = partial(Node.open, path, product=product, **settings)
         self._ready_seconds = ready_seconds
-
-        def join_as_this_program(*arguments: Any, **named: Any) -> object:
-            return join(
-                *arguments,
-                machines=settings.get("machines", ()),
-                extensions=self._extensions,
-                features=settings.get("features") or (),
-                arbiter=bool(settings.get("arbiter")),
-                **named,
-            )
-
+        self._directory = HostDirectory(Path(path).absolute(), standalone, product, marks, settings)
         super().__init__(
             path,
             workers=workers,
@@ -153,14 +149,14 @@ class Service(CoreService[Node]):
             marks=marks,
             product=product,
             roster=roster,
-            join=join_as_this_program,
+            join=partial(join, arbiter=bool(settings.get("arbiter")), **self._directory.code()),
             notify=notify,
             dedicated=dedicated,
             give_up_vote=give_up_vote,
         )
-        self._directory = HostDirectory(self._path.absolute(), standalone, product, **settings)
         self._may_restart = standalone is not None
         self._restarter: Restarter | None = None
+        self._predecessor: Socket | None = None
 
     def form(self) -> bool:
         """With a `roster` and an empty directory, wait until this host has founded or joined the cluster.
@@ -184,8 +180,10 @@ class Service(CoreService[Node]):
         if not self._may_restart:
             self._start_node()
             return
-        self._handover = Handover()
-        runner = NodeRunner(self._handover, lambda: self._backend, self._start_node, self._stop_node, self.stop)
+        self._handover = Handover(self._predecessor)
+        runner = NodeRunner(
+            self._handover, lambda: self._backend, self._start_node, self._stop_node, self._needs_new_process, self.stop
+        )
         self._restarter = Restarter(runner, self._directory)
         self._steps = ClusterSteps(self._restarter)
         self._restarter.start()
@@ -209,8 +207,8 @@ class Service(CoreService[Node]):
 
     def _open_node(self) -> Node:
         extensions = self._extensions
-        if self._mark is not None and self._mark.failure:
-            extensions = [*extensions, MarkAlarm(self._mark.failure)]
+        if (mark := self._mark or self._directory.mark) is not None:
+            extensions = [*extensions, MarkKeeper(mark)]
         ready_seconds = 0 if self._handover.is_restarting else self._ready_seconds
         node = self._open(extensions=extensions, ready_seconds=ready_seconds)
         backend = NodeBackend.of(node)
@@ -236,27 +234,34 @@ class Service(CoreService[Node]):
 
 
 class DedicatedService(Service):
-    """The service of a process that runs nothing else: `raftcluster serve`, or the child of a `ServiceProcess`."""
+    """The service of a process that runs nothing else: `raftcluster serve`, or the child of a supervisor."""
 
-    def __init__(self, path: Path, *, may_restart: bool = False, **arguments: Any) -> None:
-        """Create the service. With `may_restart`, it can change its cluster even without `standalone`."""
+    def __init__(
+        self,
+        path: Path,
+        *,
+        may_restart: bool = False,
+        firewall: bool | None = None,
+        listen: Address | None = None,
+        advertise: Address | None = None,
+        **arguments: Any,
+    ) -> None:
+        """Create the service. With `may_restart`, it can change its cluster even without `standalone`.
+
+        `firewall`, `listen` and `advertise` replace the node's stored settings, unless they are None.
+        """
         super().__init__(path, dedicated=True, **arguments)
         self._may_restart |= may_restart
+        self._firewall = firewall
+        self._listen = listen
+        self._advertise = advertise
 
-    @property
-    def has_ended(self) -> bool:
-        """True once the node has ended by itself, and no other one follows."""
-        return self._own_end() is not None
-
-    @property
-    def next_process(self) -> dict[str, str] | None:
-        """The variables to add, if the process has to start over with its new cluster's hash seed."""
-        return self._restarter.next_process if self._restarter else None
-
-    def wait_for_teardown(self) -> None:
-        """If the node is removing its data, wait until it has finished."""
-        if (teardown := self._backend.teardown_thread()) is not None:
-            teardown.join()
+    def _run_node(self, running: ExitStack) -> None:
+        if self._firewall is not None:
+            set_firewall(self._path, self._firewall, progress=get_logger("raftcluster.service").warning)
+        if self._listen or self._advertise:  # This comes second, because the new address may need the firewall.
+            readdress(self._path, self._listen, self._advertise, check=True)
+        super()._run_node(running)
 
 
 def _warn_about_mail_mismatch(backend: NodeBackend) -> None:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.calls.known_node import OutdatedNode
-from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed
+from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed, TryAgain
 from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.internal.system import volumes
@@ -28,7 +28,6 @@ from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import UNIT, Launcher, lock_holder
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, read_evidence
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.lifecycle.interruptions import check_finished
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.machine_watch import is_holdup
 from raftcluster.lifecycle.service_file import service_setting
@@ -37,10 +36,10 @@ from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
 from raftcluster.membership.reporting.confirmation import is_removed_by_peers
 from raftcluster.membership.reporting.stored_situation import stored_step
-from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage import disk
-from raftcluster.storage.directory import DataDirectory, archive, check_version, knows_removal
+from raftcluster.storage.directory import DataDirectory, archive, check_version
+from raftcluster.storage.host_state import HostState, check_finished, read_state
 from raftcluster.transport import sockets
 
 SYSTEMD_TIMEOUT: Final = 1.0
@@ -65,14 +64,15 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
         return _step_for_error("not-permitted", error, launcher.me)
     if isinstance(error, OutdatedNode):
         return _step_for_error("outdated", error, launcher.me)
+    if isinstance(error, TryAgain):  # The service restarts its node.
+        return simple_step("busy", error.message, HostCommand(launcher.me, "wait", error.remedy))
     if is_silent:
         return _hanging(path, error, launcher)
     try:
-        if is_marked(path):
+        if check_finished(path) is HostState.DESTROYING:
             finish = launcher.run(launcher.me, "destroy", "--this-host")
             cause = f"the node in {path} was destroyed, but its teardown has not finished"
             return simple_step("no-node", cause, finish)
-        check_finished(path)
         if not exists(path / "node.json"):
             return _without_node(path, error, launcher)
         check_version(path)
@@ -96,7 +96,7 @@ def step_instead_of_start(
     That is the case if it was removed, is seriously damaged, or was excluded after a rollback. `node` is the content of
     node.json. `examination` is None if the directory could not be examined.
     """
-    if knows_removal(directory.path):
+    if read_state(directory.path) is HostState.REMOVED:
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
     if examination and examination.faults.keys() - _OPTIONAL_PARTS.keys():
         return _after_damage(directory, node, examination)
@@ -111,7 +111,7 @@ def refuse_removed(path: Path, *, ask: bool) -> None:
     """Raise `Removed` if the node in `path` was removed. If `ask` is true, also dial the members to find that out."""
     directory = DataDirectory.look(path)
     node = directory.read_node()
-    is_removed = knows_removal(path)
+    is_removed = read_state(path) is HostState.REMOVED
     if ask and not is_removed:
         with suppress(RaftclusterError):  # A damaged node cannot ask; its start reports the damage.
             is_removed = is_removed_by_peers(directory, node)
@@ -328,10 +328,12 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
         if sockets.is_listened_at(str(path / "control.sock")):
             return _waiting(error, me)
 
+    for mark in filter(Mark.is_of_standalone_host, marks):
+        mark.check_may_start_alone()
     if failed := _failed_service(launcher):
         return failed
     cause = f"{path} holds no node" if exists(path) else f"{path} does not exist"
-    if marks or _setting(path, "peers"):
+    if not all(map(Mark.is_of_standalone_host, marks)) or _setting(path, "peers"):
         cause += ", but this host has a list of peers, and joins them automatically"
         return simple_step("stopped", cause, launcher.start(me))
     choices = "choose another directory with -C, or create a node with `raftcluster init` or `raftcluster join`"

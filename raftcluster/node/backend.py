@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from raftcluster.node.extensions import Extensions
     from raftcluster.node.own_vote import OwnVote
     from raftcluster.node.replication import Replication
+    from raftcluster.node.status import StatusReader
     from raftcluster.objects.api import Objects
     from raftcluster.storage.directory import DataDirectory
     from raftcluster.transport.mesh import Mesh
@@ -49,6 +50,7 @@ class NodeBackend:
     objects: Objects
     own_vote: OwnVote
     replication: Replication
+    status_reader: StatusReader
     supervision: Supervision
     applied_index: Callable[[], int]
     """Returns the index of the last applied entry. It tells workers where their changes begin."""
@@ -56,6 +58,8 @@ class NodeBackend:
     """Returns a count of a state machine's changes. The sockets cache answers while it stays the same."""
     backup_content: Callable[..., Iterator[bytes]]
     bury: Callable[..., str]
+    save_for_join: Callable[[Callable[[str], None]], None]
+    """See `keeping_data.save_ahead`. The argument receives warnings."""
     teardown_thread: Callable[[], threading.Thread | None]
     verification_steps: Callable[[float], Iterator[str | VerificationReport]]
     wait_for_merge: Callable[[], object]

@@ -1,16 +1,14 @@
 """Assembles the result of `Node.status` from the node's components, as plain values."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
 from raftcluster.config.api import Config
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.internal.system import hash_seed
 from raftcluster.internal.version import VERSION
 from raftcluster.lifecycle.machine_set import MachineSet
-from raftcluster.lifecycle.seed_exchange import RESTART_WARNING
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.reporting.two_hosts import two_hosts_note
 from raftcluster.membership.state.records import Member
@@ -22,7 +20,7 @@ from raftcluster.node.leader_view import match_indexes
 from raftcluster.node.membership import NodeMembership
 from raftcluster.node.own_vote import OwnVote
 from raftcluster.node.replication import Replication
-from raftcluster.status import MemberRow, NodeStatus, ReplicaStatus, Role
+from raftcluster.status import MemberRow, NodeStatus, OptionalStatus, ReplicaStatus, Role
 from raftcluster.transport.handshake import VERSION_FIELD
 from raftcluster.transport.ports import LinkInfo
 
@@ -53,6 +51,8 @@ class StatusReader:
         self._own_vote = own_vote
         self._runtime = replication.runtime
         self._mesh = replication.mesh
+        self.of_service: Callable[[], OptionalStatus] = OptionalStatus
+        """Returns the keys of the service that runs the node, which sets this attribute. Never blocks."""
 
     def read(self) -> NodeStatus:
         """Return the node's current status. See `Node.status` for the errors."""
@@ -80,8 +80,6 @@ class StatusReader:
         warnings = self._extensions.warnings()
         if names.get(self._runtime.id, self._runtime.name) != self._runtime.name:
             warnings.append(f"this node was renamed to {names[self._runtime.id]}: restart it")
-        if hash_seed.is_outdated(self._replication.seed.record):
-            warnings.append(RESTART_WARNING)
         arbiter_ids = arbiters(self._mesh, self._metadata)
         voters = sum(each.role == "voter" for each in members)
         for member in members:
@@ -102,6 +100,7 @@ class StatusReader:
             "preferred": preferred,
             **self._monitor.status(),
             **self._membership.status(),
+            **self.of_service(),
             "members": rows,
             "may_stop": False,
             "next_step": None,

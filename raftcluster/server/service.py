@@ -22,12 +22,12 @@ from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.offers import Right
 from raftcluster.internal.reporting.loggers import get_queued_logger
-from raftcluster.internal.system import malloc
+from raftcluster.internal.system import hash_seed, malloc
 from raftcluster.internal.system.directory_owner import check_may_run_node
 from raftcluster.internal.system.eager_imports import resolve_own_lazy_imports
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.system.standard_streams import fill_closed_streams
-from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
+from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.last_failure import forget_failure, note_failure, noting_failure
@@ -36,10 +36,11 @@ from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.call_server import CallServer
 from raftcluster.server.control_server import ControlServer, GroupServer, HostSteps, WaitingServer
 from raftcluster.server.open_files import raise_file_limit
+from raftcluster.server.service_manager import ServiceManager
 from raftcluster.server.stoppable import LOOK_SECONDS, EndReason, Stoppable
-from raftcluster.server.supervisor import Supervisor
 from raftcluster.server.worker_server import WorkerServer
-from raftcluster.status import NodeStatus, OptionalStatus
+from raftcluster.status import OptionalStatus
+from raftcluster.storage.host_state import HostState, read_state
 from raftcluster.transport.handover import FormerServer, Handover
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._product = product
         self._roster = roster
         self._join = join
-        self._supervisor = Supervisor(is_enabled=notify)
+        self._service_manager = ServiceManager(is_enabled=notify)
         self._is_dedicated = dedicated
         self._gives_up_vote = give_up_vote
         self._running = ExitStack()
@@ -104,6 +105,8 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._worker_server: WorkerServer | None = None
         self._web: WebServer | None = None
         self._is_started = False
+        # Whether all servers of the present node listen, and its start is complete.
+        self._is_serving = False
         self._has_formed = False
 
     def __repr__(self) -> str:
@@ -119,7 +122,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
                 self._start()
         except Removed:
             # systemd fails a unit that exits before it is ready, even with an exit code that counts as success.
-            self._supervisor.notify("READY=1")
+            self._service_manager.notify("READY=1")
             raise
         forget_failure(self._path)
         log.info("node %s (%s) runs in %s", self.node.name, self.node.id, self._path)
@@ -156,6 +159,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
             vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
             node = self._open_node()
             self._backend = NodeBackend.of(node)
+            self._backend.status_reader.of_service = self._status
             self.node = node
             starting.callback(self.node.close)
             self._backend.own_vote.is_given_up_at_stop = self._gives_up_vote
@@ -173,23 +177,29 @@ class CoreService[NodeT: CoreNode](Stoppable):
             self._handover.end_restart()
             # An administrator may stop another member once this service has started, so this node must vote by then.
             self._backend.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
-            self._is_started = True
+            self._is_started = self._is_serving = True
             if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
-            self._supervisor.notify("READY=1")
             starting.callback(self._notify_stop)
             self._node_parts = starting.pop_all()
+        self._backend.replication.seed.check()  # A new member may have learned the seed from its first link.
+        self._service_manager.notify("READY=1")
+
+    def _needs_new_process(self) -> bool:
+        """Return True if the node can only go on in a process with another hash seed."""
+        return hash_seed.is_outdated(hash_seed.read(self._path))
 
     def _stop_node(self) -> None:
         """Stop the servers and close the node, if it runs."""
+        self._is_serving = False
         with self._node_parts:
             for server in self._call_servers if self._handover.is_changing else ():
                 server.drain()
 
     def _notify_stop(self) -> None:
-        # A node that changes its cluster is started again in this process, which systemd would kill after this notice.
-        if not self._backend.is_leaving() and not self._handover.is_restarting:
-            self._supervisor.notify("STOPPING=1")
+        # After this notice, systemd would kill a service that starts its node again.
+        if not (self._backend.is_leaving() or self._handover.is_restarting or self._needs_new_process()):
+            self._service_manager.notify("STOPPING=1")
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -210,12 +220,12 @@ class CoreService[NodeT: CoreNode](Stoppable):
         """Form the cluster of the roster, if the directory is empty. See `Service.form`."""
         check_may_run_node(self._path)
         fill_closed_streams()  # The servers that answer in the meantime are closed while the node runs.
-        if self._roster is None or not is_empty(self._path):
+        if self._roster is None or read_state(self._path) is not HostState.EMPTY:
             return True
 
         def report(waiting: Waiting) -> None:
             self._waiting = waiting
-            self._supervisor.notify(f"READY=1\nSTATUS={' '.join(waiting.text.split())}")
+            self._service_manager.notify(f"READY=1\nSTATUS={' '.join(waiting.text.split())}")
 
         def is_stopped() -> bool:
             return not self._stop.empty()
@@ -276,12 +286,12 @@ class CoreService[NodeT: CoreNode](Stoppable):
             starting.callback(self._handover.dispose, FormerServer(server.close, server.is_idle, server.retire))
             self._call_servers.append(server)
 
-        start(ControlServer(self.node, self._path / CONTROL, self._status, self._steps))
+        start(ControlServer(self.node, self._path / CONTROL, self._steps))
         for right, group in self._groups.items():
             if group is None:  # A crash may have left the socket of a group that is no longer configured.
                 group_socket(self._path, right).unlink(missing_ok=True)
             else:
-                start(GroupServer(self.node, self._path, right, group, self._status))
+                start(GroupServer(self.node, self._path, right, group))
         if self._web_address is not None:
             probes.close()  # This frees the port.
             web = self._make_web_server(self._web_address)
@@ -296,10 +306,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         with _needing_web_extra():
             from raftcluster.server.web.server import WebServer
 
-        return WebServer(self._backend, address, self._whole_status)
-
-    def _whole_status(self) -> NodeStatus:
-        return {**self.node.status(), **self._status(), "starting": not self._is_started}
+        return WebServer(self._backend, address)
 
     def _wait_before_listening(self) -> None:
         if not self._handover.is_restarting:  # A restart has already waited.
@@ -318,8 +325,8 @@ class CoreService[NodeT: CoreNode](Stoppable):
         return False
 
     def _status(self) -> OptionalStatus:
-        """Return the keys that the servers add to the node's status."""
-        added: OptionalStatus = {}
+        """Return the keys that the service adds to the node's status."""
+        added: OptionalStatus = {"starting": not self._is_serving or self._handover.is_changing}
         if self._worker_server is not None:
             added["workers"] = {"path": self._worker_server.path, **self._worker_server.stats()}
         if self._web is not None:

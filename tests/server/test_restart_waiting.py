@@ -15,20 +15,17 @@ from raftcluster.assembly import operations
 from raftcluster.assembly.host_directory import HostDirectory
 from raftcluster.internal import limits
 from raftcluster.internal.system import hash_seed
+from raftcluster.lifecycle import keeping_data
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.testing import Cluster
-from raftcluster.transport.handover import Handover
 from tests.library.set_orders import Orders
+from tests.server.policy_request import REQUEST
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 MAIL = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@example.org"}
-REQUEST = (
-    b"request=smtpd_access_policy\nprotocol_state=RCPT\nclient_address=192.0.2.8\nclient_name=unknown\n"
-    b"sender=carl@example.net\nrecipient=ben@example.org\n\n"
-)
 DEADLINE = 1.0
 OVERDUE_SECONDS = 2.5
 """Longer than `DEADLINE` and the grace period of an asyncio check."""
@@ -126,28 +123,23 @@ def test_long_list_and_the_checks_behind_it_wait_for_the_next_node(joining):
         assert {each.reason for each in [*listed.result(), single.result()]} == {"new"}
 
 
-def test_first_call_of_a_worker_waits_for_a_process_that_starts_over(tmp_path, monkeypatch):
+def test_first_call_of_a_worker_waits_for_a_service_of_3_0_that_starts_over(tmp_path):
     path = tmp_path / "n"
     standalone = Standalone(cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)))
-    service = Service(path, standalone=standalone, nameservers="none")
-    service.form()
-    former = Handover()
-    former.enable()
-    with socket.create_server(str(path / "workers.sock"), family=socket.AF_UNIX) as listener:
-        former.keep(str(path / "workers.sock"), [listener])
-    for name, value in former.pass_to_next_process().items():
-        monkeypatch.setenv(name, value)
-    former._listeners.popitem()[1][0].detach()  # As after an `exec`.
-
-    with Worker(path) as worker, ThreadPoolExecutor(1) as pool:
-        checked = pool.submit(worker.greylist.check, **MAIL, deadline=DEADLINE)
+    with ExitStack() as running:
+        running.enter_context(Service(path, standalone=standalone, nameservers="none"))
+        entrance = tmp_path / "workers.sock"
+        silent = running.enter_context(socket.create_server(str(entrance), family=socket.AF_UNIX))
+        entrance.chmod(0o600 | stat.S_ISVTX)
+        worker = running.enter_context(Worker(entrance))
+        checked = running.enter_context(ThreadPoolExecutor(1)).submit(worker.greylist.check, **MAIL, deadline=DEADLINE)
         assert not wait([checked], 2 * DEADLINE).done
-        with service:
-            assert checked.result().reason in ("new", "outcome-unknown")  # The latter is for a busy machine.
-            assert not (path / "workers.sock").stat().st_mode & stat.S_ISVTX
+        (path / "workers.sock").replace(entrance)
+        silent.close()
+        assert checked.result().reason in ("new", "outcome-unknown")  # The latter is for a busy machine.
 
 
-def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_node(monkeypatch):
+def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_node(monkeypatch):
     may_go_on = threading.Event()
     mark = DestructionRecorder.mark
     monkeypatch.setattr(DestructionRecorder, "mark", lambda *arguments: may_go_on.wait() and mark(*arguments))
@@ -156,18 +148,48 @@ def test_calls_that_a_dismantled_cluster_has_refused_are_decided_by_the_next_nod
         try:
             cluster.client(0).destroy("test", keep_data=True)
             assert cluster.client(0).cluster.state() == "leaving"
-            # Both are sent again with the request id under which they were refused.
-            changed = pool.submit(worker.config.set, "a/b", 1)
+            changed = pool.submit(worker.config.set, "a/b", 1)  # It is sent again with the id that was refused.
             eventually(lambda: worker._client.connection().postponed_until)
-            before = worker._client.connection().postponed_until
-            checked = pool.submit(worker.greylist.check, **MAIL, instance="1.a", deadline=600)
-            eventually(lambda: worker._client.connection().postponed_until > before)
+            verdicts = [worker.greylist.check(**MAIL, deadline=20) for _ in range(2)]
+            assert [(each.reason, each.degraded) for each in verdicts] == [("new", False), ("early", False)]
         finally:
             may_go_on.set()
         changed.result()
-        assert (checked.result().reason, worker.config.get("a/b")) == ("new", 1)
+        assert (worker.greylist.check(**MAIL, deadline=20).reason, worker.config.get("a/b")) == ("early", 1)
         assert cluster[0].maillog.flush()
-        assert [each.reason for each in cluster[0].maillog.read() if each.sender == MAIL["sender"]] == ["new"]
+        reasons = [each.reason for each in cluster[0].maillog.read() if each.sender == MAIL["sender"]]
+        assert reasons == ["new", "early", "early"]
+
+
+def test_joining_host_saves_its_data_once_and_decides_checks_meanwhile(monkeypatch):
+    is_saving, may_go_on = threading.Event(), threading.Event()
+    save = keeping_data.save_and_verify
+    backups = []
+
+    def slow_save(file, content):
+        backups.append(file)
+        is_saving.set()
+        may_go_on.wait()
+        return save(file, content)
+
+    monkeypatch.setattr(keeping_data, "save_and_verify", slow_save)
+    known = {**MAIL, "client": "198.51.100.7"}
+    with Cluster(2, standalone=True) as cluster, ThreadPoolExecutor(2) as pool:
+        worker = cluster.worker(1)
+        assert worker.greylist.check(**known, deadline=20).reason == "new"
+        try:
+            joined = pool.submit(cluster.client(1).cluster.join, cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
+            assert is_saving.wait(60)
+            changed = pool.submit(worker.config.set, "a/b", 1)
+            eventually(lambda: worker._client.connection().postponed_until)
+            verdicts = [worker.greylist.check(**mail, deadline=20) for mail in (known, MAIL)]
+            assert [(each.reason, each.degraded) for each in verdicts] == [("early", False), ("new", False)]
+        finally:
+            may_go_on.set()
+        joined.result()
+        changed.result()
+        eventually(lambda: cluster[0].greylist.stats()["records"] == 2)
+        assert (len(backups), cluster[0].config.get("a/b", consistency="linearizable")) == (1, 1)
 
 
 def test_calls_stop_waiting_for_a_step_that_hangs(joining, monkeypatch):
@@ -183,7 +205,7 @@ def test_calls_stop_waiting_for_a_step_that_hangs(joining, monkeypatch):
 
 
 @pytest.mark.nightly
-def test_process_starts_over_with_the_hash_seed_of_the_cluster_that_it_joins(tmp_path, monkeypatch):
+def test_service_process_goes_on_with_the_hash_seed_of_the_cluster_that_it_joins(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     with ExitStack() as running:
         services = []
