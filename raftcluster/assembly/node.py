@@ -218,7 +218,7 @@ class Node(CoreNode):
         node._wait_until_open(ready_seconds)
         return node
 
-    def logs(self, since: float | None = None, *, follow: bool = False) -> MergedLog:
+    def logs(self, since: float | None = None, *, follow: bool = False) -> "MergedLog":
         """Return the mail logs of all members, merged by time. Iterate over the result, and `close` it to stop.
 
         A member that does not answer is reported in a batch of the result.
