@@ -11,9 +11,10 @@ from raftcluster.cli import output
 from raftcluster.cli.app import app_option
 from raftcluster.cli.common import Command, author, confirmed, control, data_directory, fail, progress, reason_option
 from raftcluster.cli.destroy_plan import cluster_plan
-from raftcluster.errors import Incomplete, NotRunning, RaftclusterError, Unavailable
+from raftcluster.errors import Incomplete, NotRunning, RaftclusterError, Removed, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
+from raftcluster.internal.error_classes import OTHER_CASES
 from raftcluster.internal.system.launcher import clearing_advice, this_host_command
 from raftcluster.lifecycle import host_teardown, teardown_watch
 
@@ -90,7 +91,7 @@ def destroy(
         if dry_run:
             plan = control().teardown.plan(keep_software=keep_software)
             output.result(plan, cluster_plan(plan, in_full=True, keep_software=keep_software))
-        elif earlier := host_teardown.finish_destruction(data_directory(), confirm):
+        elif earlier := host_teardown.finish_destruction(data_directory(), confirm, keep_software=keep_software):
             _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
         else:
             _destroy_cluster(confirm, every_node=every_node, keep_software=keep_software, reason=reason)
@@ -99,6 +100,9 @@ def destroy(
             error.remedy = host_teardown.remedy_without_node(
                 data_directory(), error.remedy, keep_software=keep_software
             )
+        elif isinstance(error, Removed):
+            command = this_host_command(data_directory(), keep_software=keep_software)
+            error.remedy = f"{clearing_advice(command)}; {OTHER_CASES}"
         elif error.code == "endorsement-needed":
             error.remedy = teardown_watch.advice_if_unsigned(keep_software=keep_software)
         raise
@@ -119,7 +123,7 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
         event_id = error.subject
     except RaftclusterError as error:
         # Another `destroy` may have taken the node away in the meantime.
-        if earlier := host_teardown.finish_destruction(directory, name):
+        if earlier := host_teardown.finish_destruction(directory, name, keep_software=keep_software):
             _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
             return
         if error.code == "has-members":
@@ -132,7 +136,7 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
     last = teardown_watch.follow(
         control().teardown.progress, Path(control().path), directory, _show_progress, keep_software=keep_software
     )
-    _wait_for_removal()
+    _wait_for_removal(keep_software=keep_software)
     _report(
         "cluster destroyed", event_id, last.get("tombstone"), keep_software, [*last.get("notes", ()), *removed_notes]
     )
@@ -183,6 +187,6 @@ def _show_progress(report: Mapping[str, Any]) -> None:
     progress(f"in progress: so far signed by {signed} of {report['needed']} required; recorded on {recorded} nodes")
 
 
-def _wait_for_removal() -> None:
-    if not teardown_watch.wait_until_removed(data_directory()):
+def _wait_for_removal(*, keep_software: bool = False) -> None:
+    if not teardown_watch.wait_until_removed(data_directory(), keep_software=keep_software):
         progress("the program is still installed: run its script `uninstall` as root")

@@ -104,11 +104,13 @@ def wait_until_unlocked(directory: Path) -> None:
         threading.Event().wait(POLL_SECONDS)
 
 
-def wait_until_removed(directory: Path) -> bool:
+def wait_until_removed(directory: Path, *, keep_software: bool = False) -> bool:
     """Wait until nothing of the node is left. Return False if its data is gone but its software was not removed.
 
+    `keep_software` is the operator's choice, which the remedy repeats.
+
     Raises:
-        Rejected: The removal of the data started, but did not finish in time.
+        InProgress: The removal of the data started, but did not finish in time.
     """
     software_end = time.monotonic() + SOFTWARE_SECONDS
     end = time.monotonic() + TEARDOWN_SECONDS
@@ -119,7 +121,7 @@ def wait_until_removed(directory: Path) -> bool:
         elif time.monotonic() > software_end:
             return False
     if read_state(directory) is HostState.DESTROYING:
-        remedy = f"run {this_host_command(directory)}"
+        remedy = f"run {this_host_command(directory, keep_software=keep_software)}"
         text = "the data directory is not removed yet"
         raise with_code(InProgress, Rejected.code, text, subject=str(directory), remedy=remedy)
     return True

@@ -1,5 +1,6 @@
 """The prompt of `destroy` shows the plan in short, and the printed steps for clearing a data directory work."""
 
+import errno
 import os
 import re
 import shlex
@@ -13,6 +14,8 @@ import pytest
 import raftcluster
 from raftcluster import Service
 from raftcluster.hosts.installation import installed_software
+from raftcluster.lifecycle import destruction
+from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.teardown import cleanup
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.host_state import HostState, read_state
@@ -138,6 +141,48 @@ def test_destroy_dry_run_shows_unknown_size_for_an_unreadable_directory(
 
 def test_suggested_destroy_command_honors_the_keep_software_flag(path: Path, program: Path) -> None:
     destroy_as_advised(path, run(path, "destroy", "--keep-software").stderr)
+    assert program.exists()
+    assert not path.exists()
+
+
+@pytest.mark.slow
+def test_advice_of_a_removed_node_honors_the_keep_software_flag(
+    path: Path, program: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def removed_meanwhile(*_: object, **__: object) -> None:
+        (path / "REMOVED").touch()
+        directory = DataDirectory.look(path)
+        raise removed_error(directory, directory.read_node())
+
+    monkeypatch.setattr(destruction, "administer", removed_meanwhile)
+    with Service(path, policy=None, ready_seconds=SECONDS):
+        refused = run(path, "destroy", "--keep-software", "--confirm", "test")
+    assert refused.returncode == raftcluster.Removed.exit_code
+    destroy_as_advised(path, refused.stderr)
+    assert program.exists()
+    assert not path.exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fails_again", [False, True])
+def test_repeated_destruction_of_the_cluster_honors_the_keep_software_flag(
+    path: Path, program: Path, monkeypatch: pytest.MonkeyPatch, fails_again: bool
+) -> None:
+    def disk_fails(*_: object, **__: object) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cleanup, "wipe", disk_fails)
+        with Service(path, policy=None, ready_seconds=SECONDS) as service:
+            service.node.destroy("test")
+            service.wait(SECONDS)
+        assert read_state(path) is HostState.DESTROYING
+        if not fails_again:
+            patch.undo()
+        repeated = run(path, "destroy", "--keep-software", "--confirm", "test")
+    assert (repeated.returncode != 0) == fails_again, repeated.stderr
+    if fails_again:
+        destroy_as_advised(path, repeated.stderr)
     assert program.exists()
     assert not path.exists()
 
