@@ -112,11 +112,11 @@ class Node(CoreNode):
     not queued. If you log in a command or in a callback of `submit`, use a `logging.handlers.QueueHandler`.
     """
 
-    greylist: Greylist
-    files: SharedFiles
-    quarantine: Quarantine
-    maillog: MailLog
-    _mail: MailExtensions | None = None
+    greylist: "Greylist"
+    files: "SharedFiles"
+    quarantine: "Quarantine"
+    maillog: "MailLog"
+    _mail: "MailExtensions | None" = None
 
     def __init__(
         self,

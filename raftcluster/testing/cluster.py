@@ -182,7 +182,7 @@ class Cluster:
             raise Unavailable("no majority of the nodes is connected", subject="cluster", remedy="call start or heal")
         return number
 
-    def worker(self, number: int) -> Worker:
+    def worker(self, number: int) -> "Worker":
         """Return a `Worker` connected to the node with this number.
 
         The worker reconnects when the node is restarted. Other processes may connect their own workers to the same

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from typing import get_type_hints
 
 import raftcluster
+import raftcluster.testing
 from raftcluster import Config, Leases, Notifications
 from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.assembly.remote_node import RemoteNode
@@ -26,6 +27,21 @@ def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
             if (inspect.isfunction(each) or inspect.ismethod(each)) and each.__module__.startswith("raftcluster"):
                 name = each.__qualname__.removeprefix("Core").replace("NodeApi.", "Node.")
                 yield from ((name, one) for one in inspect.signature(each).parameters.values())
+
+
+def test_public_annotations_can_be_read_at_run_time() -> None:
+    """Python evaluates them for `inspect.signature`, so a type that only type checkers import needs quotes."""
+    modules = (raftcluster, raftcluster.objects, raftcluster.testing, raftcluster.types)
+    unreadable = set()
+    for owner in (getattr(module, name) for module in modules for name in module.__all__):
+        members = vars(owner).items() if inspect.isclass(owner) else ()
+        public = [getattr(each, "fget", each) for name, each in members if name == "__init__" or name[0] != "_"]
+        for each in (each for each in (owner, *public) if inspect.isclass(each) or inspect.isfunction(each)):
+            try:
+                inspect.get_annotations(each)
+            except NameError:
+                unreadable.add(each.__qualname__)
+    assert unreadable == set()
 
 
 def test_node_settings_and_node_constructor_have_the_same_type_hints() -> None:
