@@ -3,15 +3,15 @@
 The log stores no class, a socket carries only those of `raftcluster.errors`, and a stored code or text never changes.
 Whoever reads an error from the log or from another process builds it with `error_for`, and it keeps that class.
 
-Some stored rejections have no code of their own, and can be told apart only by their wording. No other module looks at
-the wording of an error.
+Some stored rejections, and some errors that a node of 3.0 sends, have no code of their own, and can be told apart only
+by their wording. No other module looks at the wording of an error.
 """
 
 import re
 from collections.abc import Mapping
 from typing import Final
 
-from raftcluster.errors import NotRunning, RaftclusterError, Refusal, Rejected, TryAgain, Unavailable
+from raftcluster.errors import SAME_ID, NotRunning, RaftclusterError, Refusal, Rejected, TryAgain, Unavailable
 from raftcluster.internal import limits
 
 REFUSALS: Final = (Rejected, Refusal, TryAgain, NotRunning)
@@ -147,6 +147,25 @@ def is_empty_transaction(error: Rejected) -> bool:
 def is_other_type(error: Rejected) -> bool:
     """Return whether the configuration has rejected a schema because it has another one of the same version."""
     return error.remedy == OTHER_TYPE_REMEDY
+
+
+# ---- Wordings that the command line of 3.0 looks for
+
+STUCK_ENTRY_REMEDY: Final = (
+    "if this lasts, correct the application's code on every host, because a restart alone applies the same log entry "
+    'again; see "A command that never returns" in docs/python/extensions.md'
+)
+STUCK_QUERY_REMEDY: Final = "if this lasts, correct the application's read or query, which the node's log shows"
+
+
+def is_holdup(error: RaftclusterError) -> bool:
+    """Return whether a node's error comes from `MachineWatch.holdup`. It has the code of any other `Unavailable`."""
+    return error.remedy in (STUCK_ENTRY_REMEDY, STUCK_QUERY_REMEDY)
+
+
+def remedy_without_request_id(error: RaftclusterError) -> str:
+    """Return the remedy for a caller that cannot retry with the same id. The node may have put other advice first."""
+    return error.remedy.replace(SAME_ID, "the change may have been made: check before retrying")
 
 
 # ---- New errors

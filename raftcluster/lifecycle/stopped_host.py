@@ -21,6 +21,7 @@ from typing import Any, Final
 from raftcluster.calls.known_node import OutdatedNode
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed, TryAgain
 from raftcluster.hosts.installation.paths import MARKS
+from raftcluster.internal.error_classes import is_holdup
 from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.internal.system import volumes
 from raftcluster.internal.system.directory_owner import as_reader, caller_identity
@@ -29,7 +30,6 @@ from raftcluster.internal.system.launcher import UNIT, Launcher, lock_holder
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, read_evidence
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
-from raftcluster.lifecycle.machine_watch import is_holdup
 from raftcluster.lifecycle.service_file import service_setting
 from raftcluster.membership.joining.node_record import stored_launcher
 from raftcluster.membership.reconciliation.reconciler import removed_error

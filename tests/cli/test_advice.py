@@ -13,6 +13,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Service
+from raftcluster.errors import SAME_ID
 from raftcluster.hosts.installation import installed_software
 from raftcluster.lifecycle import destruction
 from raftcluster.membership.reconciliation.reconciler import removed_error
@@ -56,6 +57,20 @@ def test_wizard_errors_name_the_path_only_in_the_remedy(tmp_path: Path) -> None:
             mistake()
         assert str(tmp_path) not in caught.value.message
         assert str(path) in caught.value.remedy
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first_advice", ["", "free disk space or use another node; "])
+def test_unknown_outcome_does_not_ask_the_operator_for_a_request_id(
+    path: Path, monkeypatch: pytest.MonkeyPatch, first_advice: str
+) -> None:
+    def time_out(*_: object, **__: object) -> None:
+        raise raftcluster.OutcomeUnknown("no result arrived in time", remedy=first_advice + SAME_ID)
+
+    monkeypatch.setattr(destruction, "administer", time_out)
+    with Service(path, policy=None, ready_seconds=SECONDS):
+        done = run(path, "destroy", "--confirm", "test")
+    assert f"({first_advice}the change may have been made: check before retrying)" in done.stderr
 
 
 def destroy_as_advised(path: Path, advice: str) -> None:
