@@ -3,7 +3,7 @@
 The parts are imported on first use, because a command such as `raftcluster health` spends most of its time on imports.
 """
 
-# Most commands use neither. A worker gets the first with its parts, and needs the second only in annotations.
+# Most commands use neither. A worker imports both at its start.
 __lazy_modules__ = ["raftcluster.internal.waiting.leaders", "raftcluster.status"]
 
 import os

@@ -12,6 +12,7 @@ effect only once. The exceptions are `quarantine.release`, `quarantine.release_m
 which cannot be retried and raise `OutcomeUnknown`.
 """
 
+import ast
 import os
 from typing import Literal, NoReturn
 
@@ -35,10 +36,14 @@ import raftcluster.mail.quarantine.remote
 import raftcluster.mail.quarantine.sending
 import raftcluster.node.machine_calls
 import raftcluster.notifications.remote
+import raftcluster.status
 from raftcluster.assembly.remote_node import RemoteNode
 from raftcluster.calls.socket_clients import LastingClient
 from raftcluster.mail.maillog import remote as maillog
 from raftcluster.mail.maillog.worker import WorkerMailLog
+
+# A call reads its result type with this function, which imports its implementation on first use.
+ast.unparse(ast.Constant(None))
 
 
 class Worker(RemoteNode):

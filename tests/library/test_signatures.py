@@ -1,6 +1,7 @@
 """Public signatures tell editors and type checkers all that they accept."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Iterator
 from typing import get_type_hints
 
@@ -26,7 +27,8 @@ def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
         for each in [owner, *(getattr(owner, name) for name in members if name == "__init__" or name[0] != "_")]:
             if (inspect.isfunction(each) or inspect.ismethod(each)) and each.__module__.startswith("raftcluster"):
                 name = each.__qualname__.removeprefix("Core").replace("NodeApi.", "Node.")
-                yield from ((name, one) for one in inspect.signature(each).parameters.values())
+                signature = inspect.signature(each, annotation_format=Format.STRING)
+                yield from ((name, one) for one in signature.parameters.values())
 
 
 def test_public_annotations_can_be_read_at_run_time() -> None:
