@@ -32,6 +32,7 @@ from raftcluster import (
     Worker,
     once,
 )
+from raftcluster.internal.annotations import signature_of
 from raftcluster.internal.retries.request_ids import is_drawing
 from raftcluster.server.call_server import offered_calls
 from raftcluster.server.control_server import GroupServer
@@ -275,7 +276,7 @@ def test_every_call_has_the_result_and_the_errors_of_the_node(site):
 def test_every_call_rejects_an_argument_of_a_later_release(site):
     for name, (call, owner) in offered_calls(site.node).items():
         if not call.is_stream and call.shortcut is None:
-            declared = inspect.signature(call.method(owner)).parameters.values()
+            declared = signature_of(call.method(owner)).parameters.values()
             named = [each for each in declared if each.kind is not each.VAR_KEYWORD]
             required = {each.name: None for each in named if each.default is each.empty}
             with pytest.raises(Rejected, match=r"added.later|use a client of this version"):

@@ -7,6 +7,7 @@ import inspect
 import json
 import os
 import socket
+from annotationlib import Format
 from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
@@ -125,7 +126,7 @@ def _arguments(node: Node) -> Iterator[tuple[str, list[str]]]:
             continue
         # The socket itself executes `status.watch`, by a function that takes the node first.
         method = partial(call.api, node) if name == "status.watch" else call.method(owner)
-        parameters = dict(inspect.signature(method).parameters)
+        parameters = dict(inspect.signature(method, annotation_format=Format.FORWARDREF).parameters)
         if call.api is not None and any(each.kind == each.VAR_KEYWORD for each in parameters.values()):
             parameters = {**inspect.signature(call.api).parameters, **parameters}  # The node passes the others on.
         named = [each for each in parameters.values() if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)]

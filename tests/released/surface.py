@@ -13,6 +13,7 @@ import re
 import sys
 import tempfile
 import typing
+from annotationlib import Format
 from collections.abc import Iterator
 from enum import Enum
 from functools import cache
@@ -176,7 +177,8 @@ def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
 def public_members(kind: type) -> list[str]:
     """Members and fields, without those of Python's own classes, and those that a proxy leaves to the node."""
     ours = [each for each in kind.__mro__ if each.__module__.startswith("raftcluster")]
-    names = {name for each in ours for name in (*vars(each), *inspect.get_annotations(each)) if name[0] != "_"}
+    fields = [name for each in ours for name in inspect.get_annotations(each, format=Format.FORWARDREF)]
+    names = {name for name in (*fields, *(name for each in ours for name in vars(each))) if name[0] != "_"}
     # The class is recognized by its name, because this module also runs under releases that lack it.
     return sorted(name for name in names if type(inspect.getattr_static(kind, name, None)).__name__ != "NodeOnly")
 
@@ -185,7 +187,7 @@ def _parameters(call: Any) -> list[str]:
     """As they are written: `name`, `name=default`, `/`, `*`, `*names`, `**names`."""
     words: list[str] = []
     before: Any = inspect.Parameter.POSITIONAL_OR_KEYWORD
-    for each in inspect.signature(call).parameters.values():
+    for each in inspect.signature(call, annotation_format=Format.FORWARDREF).parameters.values():
         if each.name.startswith("_") and each.kind == each.KEYWORD_ONLY and each.default is not each.empty:
             continue  # It is private, and no caller has to give it.
         if before == each.POSITIONAL_ONLY and each.kind != before:

@@ -5,7 +5,6 @@ calls that the node offers. The oracle does not ask whether a call was refused: 
 after, and looks for their values in the answer.
 """
 
-import inspect
 import itertools
 import os
 import re
@@ -18,6 +17,7 @@ import pytest
 from raftcluster import Client, MissingPrivilege, RaftclusterError, Rejected, Worker
 from raftcluster.codec import pack
 from raftcluster.errors import TryAgain
+from raftcluster.internal.annotations import signature_of
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.lifecycle.backup.schedule import KEY as SCHEDULE
 from raftcluster.mail.files import limits as file_limits
@@ -148,8 +148,8 @@ def answer(client, node, call, arguments: dict[str, Any]) -> Any:
 
 def parameters_of(call, owner) -> list[str]:
     if call.api is not None:
-        return list(inspect.signature(call.api).parameters)[1:]
-    return [] if call.shortcut else list(inspect.signature(call.method(owner)).parameters)
+        return list(signature_of(call.api).parameters)[1:]
+    return [] if call.shortcut else list(signature_of(call.method(owner)).parameters)
 
 
 def routes(node) -> dict[str, tuple[Any, list[str]]]:
