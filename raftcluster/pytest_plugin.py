@@ -17,7 +17,7 @@ _CLUSTERS = "_raftcluster_clusters"
 
 
 @pytest.fixture
-def raft_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., Cluster]]:
+def raft_cluster(request: pytest.FixtureRequest) -> "Iterator[Callable[..., Cluster]]":
     """Provide a factory for clusters, which accepts the arguments of `raftcluster.testing.Cluster`.
 
     If the test passes, each of its clusters is checked for diverged replicas. The clusters are always closed.
