@@ -41,11 +41,6 @@ def write_parts(folder: Path, extension: str, batches: Iterable[Value]) -> None:
         _write_part(folder / f"{number:08}-{extension}", part)
 
 
-def read_extensions(folder: Path) -> set[str]:
-    """Return the names of the extensions that have parts in `folder`."""
-    return {file.name.partition("-")[2] for file in folder.glob("[0-9]*")}
-
-
 def _write_part(file: Path, part: Sequence[bytes]) -> None:
     content = pack(list(part))
     with refusals(file):

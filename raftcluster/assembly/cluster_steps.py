@@ -27,7 +27,7 @@ from raftcluster.errors import (
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.records import plain
 from raftcluster.internal.system.file_status import exists
-from raftcluster.lifecycle import exchange
+from raftcluster.lifecycle import exchange, keeping_data
 from raftcluster.lifecycle.destruction import QUORUM_SECONDS, check_confirmed
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.teardown_watch import TEARDOWN_SECONDS, unreached_error
@@ -133,18 +133,21 @@ class ClusterSteps:
             # An interrupted join may have used the token, with which only that join can go on.
             if not self._has_begun_to_join():
                 join(dry_run=True, progress=lambda text: None)
-            return self._restart_to_join(join, notes)
+            return self._restart_to_join(join)
 
         return notes.with_result(self._restarter.take(step))
 
-    def _restart_to_join(self, join: Callable[[], joining.Joined], notes: _Notes) -> joining.Joined:
-        """Save the host's data while its node still decides mail, by its own table. Then restart it for `join`."""
+    def _restart_to_join(self, join: Callable[[], object]) -> joining.Joined:
+        """Call `join` while the node still decides mail, by its own table. Restart it only for the exchange."""
+        path = self._directory.path
         self._restarter.handover.begin_restart()
         try:
-            self._node.save_for_join(notes.add)
-        except Exception as error:  # noqa: BLE001 - The node must be restarted, and `join` then tries again.
-            log_progress(f"the data cannot be saved before the node stops: {error}")
-        return self._restarter.restart(join)
+            with keeping_data.while_running(self._node.save_for_join):
+                join()
+            self._directory.copy_tables(self._restarter.wait_until)
+        finally:
+            self._restarter.restart(partial(keeping_data.finish, path))
+        return joining.stored_result(path, self._node.directory.read_node())
 
     def _preview(self, join: Callable[..., joining.Joined]) -> joining.Joined:
         """Make a dry run. A wizard repeats it along with an interrupted join, which may have used the token."""
@@ -186,7 +189,7 @@ class ClusterSteps:
                 if joined is not None or not self._has_begun_to_join():
                     text = "these certificates answer no open request of this host"
                     raise rejected("wrong-bundle", text, subject=self._node.api.name, remedy="make a new request")
-                return self._restart_to_join(partial(self._directory.import_bundle, folder, notes.add), notes)
+                return self._restart_to_join(partial(self._directory.import_bundle, folder, notes.add))
 
         return notes.with_result(self._restarter.take(step))
 

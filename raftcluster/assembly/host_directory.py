@@ -17,13 +17,14 @@ from typing import Any, Final
 
 from raftcluster.assembly import operations
 from raftcluster.assembly.node import Node, NodeSettings
-from raftcluster.errors import Rejected, StorageRefusal
+from raftcluster.errors import RaftclusterError, Rejected, StorageRefusal
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.system.launcher import this_host_command
-from raftcluster.lifecycle import bootstrap, host_teardown, leaving, teardown_watch
+from raftcluster.lifecycle import bootstrap, exchange, host_teardown, leaving, table_copy, teardown_watch
 from raftcluster.lifecycle.firewall_choice import set_firewall
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.program import Application
+from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.readdress import readdress
 from raftcluster.lifecycle.resumption import resume
 from raftcluster.lifecycle.standalone import Standalone
@@ -177,7 +178,7 @@ class HostDirectory:
         return {**own, **options, **self.code(), "keep_data": True}
 
     def join(self, member: Mapping[str, Any], **given: Any) -> Joined:
-        """Call `raftcluster.join`. `member` is the result of `new_member`."""
+        """Call `raftcluster.join`. `member` is the result of `new_member`. See `keeping_data.while_running`."""
         return operations.join(self.path, **{"arbiter": bool(self._settings.get("arbiter")), **member, **given})
 
     def request_certificate(
@@ -190,6 +191,15 @@ class HostDirectory:
     def import_bundle(self, folder: str | os.PathLike[str], progress: Callable[[str], None]) -> Joined:
         """Call `raftcluster.import_bundle`."""
         return operations.import_bundle(self.path, folder, progress=progress, **self.code())
+
+    def copy_tables(self, wait_until: table_copy.WaitUntil) -> None:
+        """Try to fetch the cluster's tables for the member that is about to replace the node, which may be running."""
+        directory = DataDirectory.look(self.path)
+        new = DataDirectory.look(exchange.staging_folder(directory, directory.read_node()) / "new")
+        try:
+            table_copy.copy_tables(new, self._application, wait_until)
+        except (RaftclusterError, OSError) as error:
+            log_progress(f"warning: the cluster's tables cannot be copied before the node starts: {error}")
 
     def code(self) -> dict[str, Any]:
         """Return the application as the arguments of a public function."""

@@ -37,6 +37,8 @@ from raftcluster.transport.ports import MessageStream
 log = get_queued_logger("raftcluster.node")
 
 LENGTH_BYTES = 4
+SPOOL = "snapshot.part"
+"""The file in the data directory to which an incoming snapshot is written."""
 
 
 def serve(

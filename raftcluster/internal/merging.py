@@ -15,9 +15,6 @@ BATCH_BYTES: Final = 64 * limits.KIB
 class Merging(ABC):
     """An extension that can merge the data of a host's former cluster into the host's new cluster."""
 
-    merge_needs_safe_defaults = False
-    """True if members of release 1.0 cannot apply the commands of `merge`."""
-
     @abstractmethod
     def batches_to_merge(self, tables_of: Callable[[str], ReadTables], time: int, local: Any) -> Iterator[Value]:
         """Yield the data in the tables of a stopped node, whose cluster time is `time`. The extension is not open.

@@ -9,8 +9,8 @@ Until step 3, the old node can be started as if nothing had happened. It may the
 saves the state again. Whatever can be refused is refused before step 2, which uses up the invitation. If step 3 is
 interrupted, the node's next start completes it.
 
-Step 1 takes as long as the data demands. So a service takes it before it stops its node (`save_ahead`), and the stopped
-node uses that result if its log has not grown since.
+Step 1 takes as long as the data demands, and step 2 as long as the cluster does. So a service takes both while its old
+node still decides mail (`while_running`), and restarts it only for step 3.
 """
 
 __lazy_modules__ = [
@@ -28,7 +28,8 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -50,25 +51,36 @@ from raftcluster.lifecycle.running_node import ask_running
 from raftcluster.machine import ReadTables
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.comparison import Comparison, Inventory
-from raftcluster.membership.joining.join import Abilities, Joined
+from raftcluster.membership.joining.join import Joined
 from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.joining.node_record import FORMER_BACKUP, JOINED_WITH, REPLACED_SUFFIX, SUCCEEDS, has_mail
-from raftcluster.membership.state.records import product_name, rejected
+from raftcluster.membership.state.records import Member, product_name, rejected
+from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import MERGE, DataDirectory, read_object, refusals
 from raftcluster.storage.host_state import HostState, check_finished, read_state
 from raftcluster.storage.local import LocalDatabase, LocalStore
-from raftcluster.storage.unmerged import read_extensions, write_parts
+from raftcluster.storage.unmerged import write_parts
 from raftcluster.transport.handshake import NAME_THE_APP
+from raftcluster.transport.ports import Peer
 
-_SAVED_AT: Final = "position.json"
-"""File in the folder of the saved state, written last, with the index of the last log entry that it includes."""
-
-type Check = Callable[[Abilities], None]
-"""Raises an error if a cluster with these abilities cannot take the host's data."""
+type Check = Callable[[bool], None]
+"""Raises an error if the cluster cannot take the host's data, given whether the cluster has mail."""
 type Preview = Callable[[Inventory], Joined]
 """Asks the cluster which items of the host's inventory it would replace."""
 type Progress = Callable[[str], None]
+type SaveRunning = Callable[[Path, Progress], Inventory]
+"""Makes a running node free its port, calls `save_running` with this folder, and returns the node's inventory."""
+
+_running: Final[ContextVar[SaveRunning | None]] = ContextVar("raftcluster.joining", default=None)
+
+
+def while_running(save: SaveRunning) -> AbstractContextManager[object]:
+    """Let a join in the `with` block replace a running node, which must be stopped afterward, even after an error.
+
+    The join leaves step 3 to `finish`, so its result still describes the old node.
+    """
+    return _running.set(save)
 
 
 def has_former_node(path: Path, token_id: str | None = None) -> bool:
@@ -90,20 +102,20 @@ def join(
     progress: Progress,
 ) -> Joined:
     """Replace the cluster of one in `path` with the member that `ask` creates in the directory that it is given."""
-    with DataDirectory.open(path) as directory:
+    with _open(path) as directory:
         if read_state(path) is not HostState.JOINING:
             old = _standalone_node(directory, product)
             new = exchange.staging_folder(directory, old) / "new"
             if has_former_node(new, token_id):  # An interrupted call has joined with another token.
                 shutil.rmtree(new)
-            with _saved(directory, old, application, progress) as (check, inventory):
+            with _saved(directory, old, application, progress) as inventory:
                 replaced = Comparison().replaced(inventory)
                 if inventory:
                     # An interrupted call may have used the token. It must be possible to finish that join.
                     with suppress(*[RaftclusterError] if exists(new) else []):
                         replaced = preview(inventory).replaced
                 exchange.remove_firewall(old)
-                ask(new, check)
+                ask(new, partial(_check_mail, old))
             _decide(directory, old, replaced)
         return _finish(directory)
 
@@ -168,12 +180,11 @@ def import_bundle(
 def _import(
     path: Path, bundle: Bundle, folder: str | os.PathLike[str], application: Application, progress: Progress
 ) -> Joined:
-    with DataDirectory.open(path) as directory:
+    with _open(path) as directory:
         if read_state(path) is not HostState.JOINING:
             old = _standalone_node(directory, None)
             new = exchange.staging_folder(directory, old) / "new"
-            with _saved(directory, old, application, progress) as (check, inventory):
-                check(Abilities(mail=True, safe_defaults=bundle.has_safe_defaults))  # The request has checked `mail`.
+            with _saved(directory, old, application, progress) as inventory:
                 if joining.imported_earlier(new, bundle) is None:
                     joining.store_bundle(new, bundle, folder)
             _decide(directory, old, Comparison().replaced(inventory))
@@ -188,6 +199,10 @@ def finish(path: Path) -> None:
             _finish(directory)
 
 
+def _open(path: Path) -> DataDirectory:
+    return DataDirectory.look(path) if _running.get() else DataDirectory.open(path)
+
+
 def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str, Any]:
     """Return the content of node.json. Raises `StorageRefusal` unless the node is a cluster of one of `product`."""
     root = directory.path
@@ -200,7 +215,7 @@ def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str,
         text = f"the node was removed from cluster {old['cluster']}"
         raise StorageRefusal(text, subject=str(root), remedy=f"first run {this_host_command(root)} --keep-data")
     peers = Keystore(directory, old["cluster_id"], old["node_id"]).trust().peers
-    _check_alone(root, old, [each.name for each in peers.values()])
+    _check_alone(root, old, peers.values())
     if product is not None and product_name(product) != product_name(old["product"]):
         text = f"this host has the data of product {old['product']!r}, but this is {product!r}"
         raise StorageRefusal(
@@ -209,8 +224,8 @@ def _standalone_node(directory: DataDirectory, product: str | None) -> dict[str,
     return old
 
 
-def _check_alone(root: Path, old: Mapping[str, Any], others: Sequence[str]) -> None:
-    if others:
+def _check_alone(root: Path, old: Mapping[str, Any], members: Iterable[Member | Peer]) -> None:
+    if others := [each.name for each in members if each.node_id != old["node_id"]]:
         raise StorageRefusal(
             f"only a cluster of one can join with its data, but cluster {old['cluster']} "
             f"also has {', '.join(sorted(others))}",
@@ -232,7 +247,7 @@ def _check_mail(old: Mapping[str, Any], mail: bool) -> None:
 @contextmanager
 def _saved(
     directory: DataDirectory, old: Mapping[str, Any], application: Application, progress: Progress
-) -> Iterator[tuple[Check, Inventory]]:
+) -> Iterator[Inventory]:
     """Save the state in the staging folder (step 1), and remove it again if the block fails.
 
     The new member's directory is removed only after a refusal of the first attempt. In any other case, the cluster may
@@ -245,30 +260,17 @@ def _saved(
     saved = stage / exchange.SAVED
     try:
         directory.record_folders(folder for each in chosen for folder in each.folders)
-        inventory = _save_stopped(directory, old, application, saved, progress)
-        names = read_extensions(saved / MERGE)
-        merged = [each for each in chosen if isinstance(each, Merging) and each.name in names]
-
-        def check(abilities: Abilities) -> None:
-            _check_mail(old, abilities.mail)
-            if not abilities.safe_defaults and any(each.merge_needs_safe_defaults for each in merged):
-                raise rejected(
-                    "incompatible",
-                    "the cluster still has members that run release 1.0, which cannot take this host's held mail",
-                    subject=old["name"],
-                    remedy="upgrade all members, and run the same command again",
-                )
-
-        yield check, inventory
+        save = _running.get() or partial(_save_stopped, directory, old, application)
+        yield save(saved, progress)
     except BaseException as error:
-        (saved / _SAVED_AT).unlink(missing_ok=True)  # It must not outlast what it describes.
         is_untouched = not exists(stage / "new") or (not was_begun and isinstance(error, Rejected))
         shutil.rmtree(stage if is_untouched else saved, ignore_errors=True)
         raise
 
 
-def save_ahead(
+def save_running(
     directory: DataDirectory,
+    saved: Path,
     runtime: Runtime,
     local: LocalStore,
     extensions: Iterable[Extension],
@@ -278,18 +280,15 @@ def save_ahead(
     """Take step 1 on a running node, which refuses changes from now on, and must be restarted."""
     runtime.replica.suspend("this host is joining a cluster")
     runtime.propose("cluster", ["mark"])  # This waits for the commands that are under way.
-    index = runtime.applied_index()
-    now = runtime.query("cluster", lambda tables, now: now)
-    saved = exchange.staging_folder(directory, directory.read_node()) / exchange.SAVED
-    with refusals(saved):
-        _save(directory, saved, backup(), extensions, partial(RunningTables, runtime), now, local, progress)
-    directory.write(str(saved.relative_to(directory.path) / _SAVED_AT), json.dumps({"index": index}).encode())
+    view = runtime.query("cluster", ClusterView.read)
+    _check_alone(directory.path, directory.read_node(), view.live().values())
+    _save(directory, saved, backup(), extensions, partial(RunningTables, runtime), view.time, local, progress)
 
 
 def _save_stopped(
     directory: DataDirectory, old: Mapping[str, Any], application: Application, saved: Path, progress: Progress
 ) -> Inventory:
-    """Take step 1 on the stopped node, unless that is done. Return the inventory of what is not merged."""
+    """Take step 1 on the stopped node. Return the inventory of what is not merged."""
     chosen, machines = application.load(has_mail(old))
     with StoppedNode(directory, machines, [old["founder"]], application.features) as state:
         if fault := state.examination.data_fault:
@@ -297,13 +296,9 @@ def _save_stopped(
         view = state.view()
         if (info := view.info) is None:  # The node has never run.
             return {}
-        _check_alone(
-            directory.path, old, [each.name for each in view.live().values() if each.node_id != old["node_id"]]
-        )
+        _check_alone(directory.path, old, view.live().values())
         tables_of, now = state.applier.tables, state.applier.stamp
         inventory = read_inventory(tables_of, now, machines, chosen)
-        if read_object(saved / _SAVED_AT) == {"index": state.last[0]}:
-            return inventory
         snapshot = state.snapshot()
         header = BackupHeader(
             info.cluster_id,
@@ -360,7 +355,8 @@ def _decide(directory: DataDirectory, old: Mapping[str, Any], replaced: Mapping[
 
 
 def _finish(directory: DataDirectory) -> Joined:
-    exchange.finish(directory, directory.recorded_folders())
+    if not _running.get():
+        exchange.finish(directory, directory.recorded_folders())
     return joining.stored_result(directory.path, directory.read_node())
 
 

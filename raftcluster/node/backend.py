@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
@@ -58,8 +59,8 @@ class NodeBackend:
     """Returns a count of a state machine's changes. The sockets cache answers while it stays the same."""
     backup_content: Callable[..., Iterator[bytes]]
     bury: Callable[..., str]
-    save_for_join: Callable[[Callable[[str], None]], None]
-    """See `keeping_data.save_ahead`. The argument receives warnings."""
+    save_for_join: Callable[[Path, Callable[[str], None]], Inventory]
+    """See `keeping_data.SaveRunning`."""
     teardown_thread: Callable[[], threading.Thread | None]
     verification_steps: Callable[[float], Iterator[str | VerificationReport]]
     wait_for_merge: Callable[[], object]

@@ -182,6 +182,12 @@ class NodeMembership:
         parts = (self._firewall, self.reconciler, self._inviter, self._inquiry, announcer, tombstone_search)
         return [each for each in parts if each is not None]
 
+    def release_port(self) -> None:
+        """Leave the port and its firewall rules to the member that is about to replace this node."""
+        self._replication.mesh.stop_listening()
+        if self._firewall is not None:
+            self._firewall.close()
+
     def status(self) -> OptionalStatus:
         """Return the status keys about the firewall and cluster formation, where they apply to this node."""
         status: OptionalStatus = {}

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack, closing
 from functools import partial
 from random import Random
-from typing import Any, Final
+from typing import Any
 
 from raftcluster.consensus import messages, snapshots
 from raftcluster.consensus.copy_progress import CopyProgress
@@ -33,9 +33,6 @@ from raftcluster.storage.directory import has_run
 from raftcluster.storage.ports import Entry
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import TlsStream
-
-SPOOL: Final = "snapshot.part"
-"""The file in the data directory to which an incoming snapshot is written."""
 
 
 class Replication:
@@ -89,7 +86,7 @@ class Replication:
         self.seed = SeedKeeper(directory, metadata, self.keystore, self.mesh)
         self.runtime.on_hello = self.seed.on_hello
         self._fetcher = SnapshotFetcher(
-            self.mesh.open_stream, directory.path / SPOOL, storage.tables, self.runtime.post
+            self.mesh.open_stream, directory.path / snapshots.SPOOL, storage.tables, self.runtime.post
         )
         self._sending: list[CopyProgress] = []
         # The log's first index as of the last checkpoint. Unlike the journal, it may be read from any thread.

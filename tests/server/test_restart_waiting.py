@@ -7,16 +7,17 @@ import stat
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 
 from raftcluster import Client, Envelope, Mail, Service, ServiceProcess, Standalone, TryAgain, Unavailable, Worker
-from raftcluster.assembly import operations
-from raftcluster.assembly.host_directory import HostDirectory
+from raftcluster.consensus import snapshots
 from raftcluster.internal import limits
 from raftcluster.internal.system import hash_seed
 from raftcluster.lifecycle import keeping_data
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
+from raftcluster.membership.joining import address_trial
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.testing import Cluster
 from tests.library.set_orders import Orders
@@ -36,15 +37,14 @@ def joining(tmp_path, monkeypatch):
     """Yield a host's directory and ports, and a function that begins its join and returns one that lets it finish."""
     port, policy, lmtp = free_ports(3)
     has_stopped, may_go_on = threading.Event(), threading.Event()
-    join = HostDirectory.join
+    finish = keeping_data.finish
 
-    def paused_join(self, member, **given):
-        if not given.get("dry_run"):
-            has_stopped.set()
-            may_go_on.wait()
-        return join(self, member, **given)
+    def paused_finish(path):
+        has_stopped.set()
+        may_go_on.wait()
+        finish(path)
 
-    monkeypatch.setattr(HostDirectory, "join", paused_join)
+    monkeypatch.setattr(keeping_data, "finish", paused_finish)
     with ExitStack() as running:
         cluster = running.enter_context(Cluster(1, replay=False, quarantine=True))
         standalone = Standalone(cluster="own", node="mx1", listen=("127.0.0.1", port), realm="standalone")
@@ -161,25 +161,28 @@ def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_n
         assert reasons == ["new", "early", "early"]
 
 
-def test_joining_host_saves_its_data_once_and_decides_checks_meanwhile(monkeypatch):
-    is_saving, may_go_on = threading.Event(), threading.Event()
-    save = keeping_data.save_and_verify
-    backups = []
+@pytest.mark.parametrize(
+    ("owner", "step"), [(keeping_data, "save_and_verify"), (address_trial, "as_member"), (snapshots, "serve")]
+)
+def test_joining_host_decides_checks_during_its_backup_its_admission_and_its_copy(monkeypatch, owner, step):
+    has_begun, may_go_on = threading.Event(), threading.Event()
+    original = getattr(owner, step)
+    calls = []
 
-    def slow_save(file, content):
-        backups.append(file)
-        is_saving.set()
+    def slowly(*arguments, **options):
+        calls.append(step)
+        has_begun.set()
         may_go_on.wait()
-        return save(file, content)
+        return original(*arguments, **options)
 
-    monkeypatch.setattr(keeping_data, "save_and_verify", slow_save)
+    monkeypatch.setattr(owner, step, slowly)
     known = {**MAIL, "client": "198.51.100.7"}
     with Cluster(2, standalone=True) as cluster, ThreadPoolExecutor(2) as pool:
         worker = cluster.worker(1)
         assert worker.greylist.check(**known, deadline=20).reason == "new"
         try:
             joined = pool.submit(cluster.client(1).cluster.join, cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
-            assert is_saving.wait(60)
+            assert has_begun.wait(60)
             changed = pool.submit(worker.config.set, "a/b", 1)
             eventually(lambda: worker._client.connection().postponed_until)
             verdicts = [worker.greylist.check(**mail, deadline=20) for mail in (known, MAIL)]
@@ -189,7 +192,48 @@ def test_joining_host_saves_its_data_once_and_decides_checks_meanwhile(monkeypat
         joined.result()
         changed.result()
         eventually(lambda: cluster[0].greylist.stats()["records"] == 2)
-        assert (len(backups), cluster[0].config.get("a/b", consistency="linearizable")) == (1, 1)
+        assert (len(calls), cluster[0].config.get("a/b", consistency="linearizable")) == (1, 1)
+
+
+def test_host_joins_although_the_copy_before_its_restart_fails(monkeypatch):
+    serve = snapshots.serve
+
+    def break_off_once(store, stream, *arguments, **options):
+        monkeypatch.setattr(snapshots, "serve", serve)
+        stream.abort()
+
+    monkeypatch.setattr(snapshots, "serve", break_off_once)
+    with Cluster(2, standalone=True) as cluster:
+        cluster.client(0).config.set("a/b", 1)
+        cluster.client(1).cluster.join(cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
+        assert snapshots.serve is serve
+        eventually(lambda: cluster.client(1).cluster.state() == "member")
+        assert cluster.client(1).config.get("a/b") == 1
+
+
+def test_service_stops_during_the_copy_and_is_a_member_at_its_next_start(tmp_path, monkeypatch):
+    has_begun, has_stopped = threading.Event(), threading.Event()
+    serve = snapshots.serve
+
+    def never_end(store, stream, *arguments, **options):
+        stream.send({"index": (anchor := store.anchor())[0], "anchor": anchor[1]})
+        has_begun.set()
+        while not has_stopped.wait(0.1):
+            stream.send(b"more")
+
+    monkeypatch.setattr(snapshots, "serve", never_end)
+    standalone = Standalone(cluster="own", node="mx1", listen=("127.0.0.1", *free_ports(1)), realm="standalone")
+    service = partial(Service, tmp_path / "n", standalone=standalone, nameservers="none")
+    with Cluster(1, replay=False) as cluster, Client(tmp_path / "n") as client, ThreadPoolExecutor(1) as pool:
+        try:
+            with service():
+                pool.submit(client.cluster.join, cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
+                assert has_begun.wait(60)
+        finally:
+            has_stopped.set()
+        monkeypatch.setattr(snapshots, "serve", serve)
+        with service():
+            eventually(lambda: client.cluster.state() == "member")
 
 
 def test_calls_stop_waiting_for_a_step_that_hangs(joining, monkeypatch):
@@ -243,11 +287,11 @@ def test_host_and_its_watches_go_on_after_a_join_that_fails(joining, monkeypatch
     def lose_connection(*_, **__):
         raise Unavailable("the member has gone")
 
+    monkeypatch.setattr(keeping_data, "join", lose_connection)
     with Worker(path) as worker, closing(worker.config.watch("a/", since=0)) as changes:
         worker.config.set("a/b", 1)
         assert next(changes).key == "a/b"
         finish = begin()
-        monkeypatch.setattr(operations, "join", lose_connection)
         with pytest.raises(Unavailable, match="the member has gone"):
             finish()
         worker.config.set("a/c", 1)

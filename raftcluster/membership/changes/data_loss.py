@@ -29,6 +29,7 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.status import NodeStatus
 from raftcluster.transport.connect import dial_member
 from raftcluster.transport.handshake import STATUS
+from raftcluster.transport.stream import TlsStream
 from raftcluster.transport.trust import Trust
 
 log = get_logger("raftcluster.cluster")
@@ -131,17 +132,24 @@ def files_only_elsewhere(kind: CountedFiles, records: Iterable[tuple[bytes, byte
     return ""
 
 
+def dial_as_stopped(
+    node_id: str, kind: str, greeting: Mapping[str, Value], keystore: Keystore, origin: str
+) -> TlsStream:
+    """Open a stream of `kind` to a member on behalf of a stopped node. The rest is as for `ask_for_status`."""
+    stored = keystore.trust()
+    program = {name: greeting.get(name) for name in ("product", "schema")}
+    trust = Trust(keystore.identity(stored.presented), keystore.roots(stored.trusted), program)
+    trust.configure(stored.peers)
+    return dial_member(trust, node_id, kind, lambda sock: None, origin).stream
+
+
 def ask_for_status(node_id: str, greeting: Mapping[str, Value], keystore: Keystore, origin: str) -> StatusAnswer | None:
     """Query a running member's status on behalf of a stopped node. Return None if the member is still starting.
 
     `greeting` is the member's greeting. `keystore` belongs to the stopped node, which connects from the host `origin`.
     Raises `RaftclusterError` or `OSError` if the query fails.
     """
-    stored = keystore.trust()
-    program = {name: greeting.get(name) for name in ("product", "schema")}
-    trust = Trust(keystore.identity(stored.presented), keystore.roots(stored.trusted), program)
-    trust.configure(stored.peers)
-    with closing(dial_member(trust, node_id, STATUS, lambda sock: None, origin).stream) as stream:
+    with closing(dial_as_stopped(node_id, STATUS, greeting, keystore, origin)) as stream:
         stream.send({})
         answer = stream.receive()
     return StatusAnswer(answer["status"], answer.get("receipt")) if answer else None

@@ -38,7 +38,6 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, StorageRefusal, TryAgain, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.machines.feature_gate import SAFE_DEFAULTS
 from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
@@ -129,13 +128,6 @@ class Joined:
     """
 
 
-class Abilities(NamedTuple):
-    """What a host must know about a cluster before it brings data along."""
-
-    mail: bool
-    safe_defaults: bool
-
-
 class Offer(NamedTuple):
     """The state machines and features of a joiner's application. They must be compatible with those of the members."""
 
@@ -193,7 +185,7 @@ def join(
     reason: str = "",
     arbiter: bool = False,
     former: FormerMember | None = None,
-    check: Callable[[Abilities], None] = lambda abilities: None,
+    check: Callable[[bool], None] = lambda has_mail: None,
     progress: Callable[[str], None] = lambda text: None,
     clock: Callable[[], float] = time.time,
 ) -> Joined:
@@ -208,7 +200,7 @@ def join(
         firewall: The result of the firewall's pre-installation check, or None for a node without firewall rules.
         reason: A string for the audit trail, which gets its first 253 bytes.
         former: The joiner's previous membership, which is removed. In that case the joiner creates the token itself.
-        check: Called before the token is used, and may raise to give up.
+        check: Called with whether the cluster has mail, before the token is used. It may raise to give up.
 
     Raises:
         Rejected: The host at `address` does not belong to the token's cluster (code `fingerprint`), a member was
@@ -230,7 +222,7 @@ def join(
             address, listen, token, product, offer, progress
         )
         with closing(stream):
-            check(Abilities(has_mail(greeting), greeting.get(SAFE_DEFAULTS) is True))
+            check(has_mail(greeting))
             cluster_id = verify_root(root)[0]
             keystore = Keystore(directory, cluster_id, node_id)
             request = keystore.request(UNNUMBERED)
