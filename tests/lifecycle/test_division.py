@@ -2,6 +2,7 @@
 
 import threading
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -11,11 +12,13 @@ from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.mail.quarantine.ids import make_id
 from raftcluster.membership.reconciliation import reconciler
 from raftcluster.membership.teardown import destruction
+from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.objects import Queue, Table
 from raftcluster.objects.methods import command
-from raftcluster.storage.directory import knows_removal
+from raftcluster.storage.directory import archive, knows_removal
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
+from tests.support.parts import backend_of
 from tests.support.quarantine_nodes import file_of, hold, message
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
@@ -128,6 +131,28 @@ def test_members_wait_for_a_slow_host_but_not_for_one_that_hangs(three, stack, m
     else:
         assert counts == [0, 0]
         assert reopen(stack, three, 2).quarantine.usage()["messages"] == 2
+
+
+def test_tombstone_does_not_cut_short_the_wait_for_a_member_that_still_claims(tmp_path, stack, monkeypatch):
+    claim_share = MessageDivision.claim_share
+    resumed = threading.Event()
+
+    def slowly(self, on_progress):
+        if self._context.host.name == "mx1":
+            resumed.wait()
+        claim_share(self, on_progress)
+
+    monkeypatch.setattr(MessageDivision, "claim_share", slowly)
+    with form(tmp_path, 2) as cluster:
+        stack.callback(resumed.set)
+        ids = [hold(node, message(node.name)) for node in cluster]
+        eventually(lambda: all(file_of(node, message_id).exists() for node in cluster for message_id in ids))
+        cluster[0].destroy("test", every_node=True, keep_data=True)
+        find_tombstone = partial(Archive(archive(cluster.path(0))).find, cluster[0].cluster_id)
+        eventually(find_tombstone)
+        backend_of(cluster[0]).bury(find_tombstone())  # A node also finds it by itself while it has no leader.
+        resumed.set()
+        assert [reopen(stack, cluster, number).quarantine.usage()["messages"] for number in range(2)] == [1, 1]
 
 
 def test_file_of_a_deferred_message_is_no_former_mail_after_a_dismantling_or_a_join(tmp_path, stack):

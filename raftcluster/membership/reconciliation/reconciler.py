@@ -182,6 +182,9 @@ class Reconciler(Background):
         self._voters = voters
         self._destruction_recorder = destruction_recorder
         self._tombstone: tuple[bytes, str] | None = None
+        # True if the tables have the signed destruction. A tombstone must not cut its steps short then: they divide the
+        # held mail, name the members that were not heard, and end by `DESTROY_TIMEOUT` even without any other member.
+        self._ends_by_itself = False
         self._product = str(hello["product"])
         self._features = features
         self._prepare_report = prepare_report
@@ -271,9 +274,10 @@ class Reconciler(Background):
         """Run one reconciliation pass, and return the maximum number of seconds to wait before the next."""
         if self._stopped:
             return self._interval_s
-        if self._tombstone is not None:
+        if self._tombstone is not None and not self._ends_by_itself:
             self._check_tombstone(*self._tombstone)
             return self._interval_s
+        self._ends_by_itself = False  # It stays so if the tables cannot be read.
         view = self._host.query("cluster", ClusterView.read)
         self._configure_links(view)
         self._store_chain(view)
@@ -281,7 +285,9 @@ class Reconciler(Background):
         alarms: dict[str, str] = {}
         pause = self._interval_s
         is_cut_off = False
-        for action in decide(view, self._state(view)):
+        local = self._state(view)
+        self._ends_by_itself = local.endorsed
+        for action in decide(view, local):
             if isinstance(action, actions.Alarm):
                 alarms[action.code] = action.text
                 continue
