@@ -151,6 +151,7 @@ class LmdbTableStore:
         remove_drafts(path)
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
         self._closing = threading.Event()
+        self._sweeps_at_close = True
         self._long_reads = LongReads(path, self._begin_view)
         # Held while a pinned view is read, so that its environment is not closed. It is not the lock of the snapshots,
         # for which the tick thread may wait.
@@ -324,13 +325,14 @@ class LmdbTableStore:
     def install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: _Done) -> None:
         self._queue.put(partial(self._install, index, anchor, chunks, done))
 
-    def close(self) -> None:
-        """Finish the queued work, sweep runs for up to `CLOSE_SECONDS`, and close.
+    def close(self, *, sweep: bool = True) -> None:
+        """Finish the queued work, with `sweep` also sweep runs for up to `CLOSE_SECONDS`, and close.
 
         Work that cannot be written because the disk is full or has failed is dropped. Snapshots that are still being
         read fail with `Unavailable`.
         """
         if not self._closing.is_set():
+            self._sweeps_at_close = sweep
             self._closing.set()
             self._queue.put(None)
             self._writer.join()
@@ -355,7 +357,8 @@ class LmdbTableStore:
             while (job := self._next_job()) is not None:
                 if not job():
                     return
-            self._sweep_before_close()
+            if self._sweeps_at_close:
+                self._sweep_before_close()
         except RaftclusterError as error:
             self._set_health("failed", str(error))
         except Exception as error:

@@ -219,9 +219,14 @@ class ClusterSteps:
             left = self._node.metadata.get(LEFT, {})
             return left.get("event_id") == event_id and not self._restarter.handover.is_restarting
 
-        if not self._restarter.wait_until(has_restarted, TEARDOWN_SECONDS):
-            text = "the dismantling is committed, but this host has not left yet"
-            raise InProgress(text, subject=confirm, remedy="repeat the step")
+        # The members keep changing the cluster's tables for as long as they are dividing the held mail.
+        change_counts = self._node.replication.replica.change_counts
+        seen = change_counts["cluster"]
+        while not self._restarter.wait_until(has_restarted, TEARDOWN_SECONDS):
+            if change_counts["cluster"] == seen:
+                text = "the dismantling is committed, but this host has not left yet"
+                raise InProgress(text, subject=confirm, remedy="repeat the step")
+            seen = change_counts["cluster"]
         if missing := self._directory.uninformed_hosts():
             raise unreached_error(missing, event_id)
 

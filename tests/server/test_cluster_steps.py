@@ -11,7 +11,10 @@ import raftcluster
 from raftcluster import Client, Envelope, MissingPrivilege, Refusal, Rejected, Service, Standalone, StorageFull, Worker
 from raftcluster.assembly import restarts
 from raftcluster.assembly.remote_cluster import CALLS
+from raftcluster.consensus import snapshots
 from raftcluster.lifecycle import bootstrap, keeping_data
+from raftcluster.mail.quarantine.division import MessageDivision
+from raftcluster.membership.reconciliation import reconciler
 from raftcluster.node import firewall_rules
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
@@ -161,7 +164,8 @@ def test_host_leaves_beside_a_partner_that_was_shut_down():
 
 
 @pytest.mark.nightly
-def test_joiner_leaves_before_its_first_state_has_arrived():
+def test_joiner_leaves_before_its_first_state_has_arrived(monkeypatch):
+    monkeypatch.setattr(snapshots, "serve", lambda store, stream, *_, **__: stream.abort())
     with Cluster(2, standalone=True, quarantine=True) as cluster:
         cluster.client(1).config.set("spam/threshold", 7)
         message = hold(cluster, 1, "only here")
@@ -248,6 +252,31 @@ def test_port_closes_once_no_former_member_needs_it(tmp_path, monkeypatch, partn
         first.config.set("works", True)
         monkeypatch.setattr(restarts, "PORT_SECONDS", 60)
         assert first.cluster.invite("mx3", ["127.0.0.13"]).startswith("127.0.0.11:")
+
+
+def test_dismantle_waits_for_as_long_as_the_division_advances(monkeypatch):
+    wait_until = restarts.Restarter.wait_until
+    claim_share = MessageDivision.claim_share
+    signs, timeouts = [], []
+
+    def time_out_after_a_sign(self, condition, seconds):
+        if len(timeouts) == 2:
+            return wait_until(self, condition, seconds)
+        applied = self.node.change_count("cluster")
+        eventually(lambda: signs and self.node.change_count("cluster") > applied)
+        timeouts.append(seconds)
+        return False
+
+    def slowly(self, on_progress):
+        eventually(lambda: on_progress() or signs.append(True) or len(timeouts) == 2)
+        claim_share(self, on_progress)
+
+    with Cluster(1, standalone=True, quarantine=True) as cluster:
+        monkeypatch.setattr(reconciler, "SIGN_OF_LIFE_INTERVAL", 0.1)
+        monkeypatch.setattr(restarts.Restarter, "wait_until", time_out_after_a_sign)
+        monkeypatch.setattr(MessageDivision, "claim_share", slowly)
+        host(cluster, 0).dismantle("test")
+        assert (len(timeouts), host(cluster, 0).state()) == (2, "standalone")
 
 
 def test_preview_can_be_repeated_along_with_a_join_that_has_used_its_invitation(monkeypatch):

@@ -101,7 +101,7 @@ class StoppedNode(Closing):
 
     def close(self) -> None:
         """Close the stores. Idempotent."""
-        self._store.close()
+        self._store.close(sweep=False)  # Mail may be waiting for the next node, which sweeps in the background.
 
     @property
     def last(self) -> tuple[int, int]:

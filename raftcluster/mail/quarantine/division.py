@@ -22,9 +22,10 @@ import hashlib
 import os
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched, chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -36,6 +37,7 @@ from raftcluster.mail.quarantine import machine
 from raftcluster.mail.quarantine.copies.copies import STREAM, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.held_mail import KEY
 from raftcluster.mail.quarantine.machine import (
+    BATCH_MESSAGES,
     ID_BYTES,
     NAME,
     RELEASES,
@@ -83,10 +85,18 @@ class MessageDivision(Divisible):
         host = self._context.host
         end_of_reading = time.monotonic() + READING_SECONDS
         releasing: list[bytes] = []
-        after = b""
-        while messages := host.query(NAME, partial(_read_batch, after)):
-            after = messages[-1].content.id
-            releasing += host.query(NAME, partial(_read_claimed, [each.content.id for each in messages]))
+
+        def unclaimed() -> Iterator[HeldMessage]:
+            after = b""
+            while ids := host.query(NAME, partial(_read_ids, after)):
+                after = ids[-1]
+                releasing.extend(host.query(NAME, partial(_read_claimed, ids)))
+                yield from host.query(NAME, partial(_read_without_keeper, ids))
+                on_progress()
+
+        # The members claim their own messages first and side by side, so that few are left to ask each other about.
+        own = (each for each in unclaimed() if each.content.node == host.name)
+        for messages in chain(*(batched(each, BATCH_MESSAGES, strict=False) for each in (own, unclaimed()))):
             usable = []
             for message in messages:
                 if self._can_release(message, is_reading=time.monotonic() < end_of_reading):
@@ -101,10 +111,12 @@ class MessageDivision(Divisible):
             releasing = host.query(NAME, partial(_read_claimed, releasing))
 
     def _can_release(self, message: HeldMessage, is_reading: bool) -> bool:
-        if not _needs_file(message):
+        folder = f"{self._context.directory}/{self._folder}"
+        if (not is_reading and os.access(f"{folder}/{message.content.id.hex()}", os.R_OK)) or not _needs_file(message):
             return True
-        with suppress(OSError), open_file(self._context.directory / self._folder / message.content.reference) as file:
-            return not is_reading or hashlib.file_digest(file, "sha256").digest() == message.content.digest  # type: ignore[call-overload]
+        with suppress(OSError), open_file(f"{folder}/{message.content.reference}") as file:
+            digest: bytes = hashlib.file_digest(file, "sha256").digest()  # type: ignore[call-overload]
+            return digest == message.content.digest
         return False
 
     def _leave_to_receivers(
@@ -206,8 +218,14 @@ def _needs_file(message: HeldMessage) -> bool:
     return is_kept_by_node(message.content) and message.content.is_sealed(message.seal, [KEY])
 
 
-def _read_batch(after: bytes, tables: ReadTables, now: int) -> list[HeldMessage]:
-    return machine.read_batch(tables, after)
+def _read_ids(after: bytes, tables: ReadTables, now: int) -> list[bytes]:
+    return [message_id for message_id, _ in tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)]
+
+
+def _read_without_keeper(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[HeldMessage]:
+    """Return the messages that no host has claimed yet, including expired ones that are not removed yet."""
+    states = ((each, tables.get(STATES, each)) for each in ids if not machine.read_keeper(tables, each))
+    return [machine.decode_message(tables, message_id, state) for message_id, state in states if state is not None]
 
 
 def _read_claimed(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[bytes]:

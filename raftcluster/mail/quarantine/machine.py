@@ -551,12 +551,6 @@ def read_evictable(tables: ReadTables, time: int) -> list[HeldMessage]:
     return [_message(tables, message_id, row) for message_id, row in rows if _claimed_until(tables, message_id) <= time]
 
 
-def read_batch(tables: ReadTables, after: bytes) -> list[HeldMessage]:
-    """Return one batch of the messages after the id `after`, including expired ones that are not removed yet."""
-    rows = tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)
-    return [_message(tables, message_id, row) for message_id, row in rows]
-
-
 def decode_message(tables: ReadTables, message_id: bytes, state: bytes) -> HeldMessage:
     """Return the message that has this row in `states`, even if it has expired."""
     return _message(tables, message_id, state)
