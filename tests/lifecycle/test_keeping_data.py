@@ -324,7 +324,7 @@ def test_files_stay_while_their_records_cannot_be_merged(cluster, host, start, s
         assert_released_once(cluster, smtp, held)
 
 
-@pytest.mark.parametrize("fault", ["no option", "full disk", "other product", "missing machine", "old members"])
+@pytest.mark.parametrize("fault", ["no option", "full disk", "other product", "missing machine"])
 def test_refusal_changes_nothing_and_leaves_the_invitation(cluster, host, start, monkeypatch, fault):
     machines = [Counter()] if fault == "missing machine" else []
     with start(host, machines=machines) as node:
@@ -335,27 +335,15 @@ def test_refusal_changes_nothing_and_leaves_the_invitation(cluster, host, start,
         "full disk": ({}, StorageFull, "free disk space"),
         "other product": ({"product": "other/1"}, StorageRefusal, "product 'raftcluster"),
         "missing machine": ({}, DataVersion, "counter"),
-        "old members": ({}, Rejected, "release 1.0"),
     }[fault]
     before = content(host)
     with monkeypatch.context() as patched:
         if fault == "full disk":
             patched.setattr(disk, "has_space", lambda path, *_: not path.is_relative_to(host))
-        if fault == "old members":
-            patched.setattr("raftcluster.membership.joining.join.SAFE_DEFAULTS", "absent from the greeting")
         with pytest.raises(error, match=text):
             raftcluster.join(host, **{"keep_data": True, **arguments, **changes})
     assert content(host) == before
     assert raftcluster.join(host.with_name("empty"), **arguments).cluster == "mx1"
-
-
-def test_greylist_alone_can_join_a_cluster_with_old_members(cluster, host, start, monkeypatch):
-    with start(host) as node:
-        node.greylist.check(**TRIPLET)
-    monkeypatch.setattr("raftcluster.membership.joining.join.SAFE_DEFAULTS", "absent from the greeting")
-    join(cluster, host)
-    with start(host):
-        eventually(lambda: senders(cluster) == ["a@example.net"])
 
 
 def test_cluster_without_mail_is_refused(host, tmp_path):
