@@ -170,3 +170,15 @@ def test_replicated_objects_are_migrated_during_a_rolling_upgrade():
         notes = Notes(node, deadline=PATIENT)
         assert refusal(notes.set, "a", "b") == refusal(notes.get, "a") == ("no-machine", "notes")
         assert Limits2(restart(cluster, 2, Limits2), deadline=PATIENT).sent["anna"] == Usage(6, 3)
+
+
+@pytest.mark.nightly
+def test_standalone_host_joins_a_cluster_that_has_migrated_its_objects():
+    with Cluster(2, Limits, standalone=True) as cluster:
+        Limits(cluster[0], deadline=PATIENT).take("anna", 5)
+        for number in range(2):
+            restart(cluster, number, Migration(old=Limits(), new=Limits2()))
+        assert Limits2(cluster[0], deadline=PATIENT).take("anna", 1, messages=2) == 6
+        cluster.client(1).cluster.join(cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
+        assert Limits2(cluster[1], deadline=PATIENT).sent["anna"] == Usage(6, 3)
+        assert Limits2(restart(cluster, 1, Limits2), deadline=PATIENT).sent["anna"] == Usage(6, 3)
