@@ -27,23 +27,18 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
         output.result({**nothing, "steps": []} if dry_run else nothing, f"nothing to do: {path} holds no node")
         return
     call = control().host_destruction().destroy_this_host
-    if node.state is not HostState.DESTROYING and (
-        dry_run or confirm is None
-    ):  # Refuse a working member before the prompt.
+    has_begun = node.state is HostState.DESTROYING
+    if not has_begun and (dry_run or confirm is None):  # Refuse a working member before the prompt.
         host_teardown.call_if_running(path, partial(call, "", dry_run=True))
     losses = _losses(path, node)
     notes = _notes(path, node)
     report = {"node": node.name, "cluster": node.cluster, "losses": losses, "notes": notes}
-    if dry_run or (confirm is None and node.state is not HostState.DESTROYING):
+    if dry_run or (confirm is None and not has_begun):
         steps = host_teardown.plan(path, keep_software=keep_software)
         lines = [
             host_plan(node.name, steps, in_full=dry_run),
             *(f"this would delete {loss}" for loss in losses),
-            *(
-                ["to go on alone with the data instead, add --keep-data"]
-                if losses and node.state is not HostState.DESTROYING
-                else []
-            ),
+            *(["to go on alone with the data instead, add --keep-data"] if losses and not has_begun else []),
             *notes,
         ]
         plan = "\n".join(lines)
