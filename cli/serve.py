@@ -222,9 +222,8 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     "--marks",
     type=click.Path(),
     metavar="DIR",
-    help="With --peers or --standalone: folder for the file that records that this host was a member. Choose a folder "
-    "on a different volume from the data directory.",
-    show_default="beside the data directory",
+    help="Folder for the file that records that this host was a member. Choose one on another volume than the data.",
+    show_default="beside the data directory with --peers or --standalone, otherwise none",
 )
 @_option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
 @_option("--firewall", is_flag=True, help="Undo --no-firewall, and admit only members to the node's port.")
@@ -285,13 +284,13 @@ def serve(
         settings["standalone"] = _standalone(settings, listen, advertise, mail=not no_mail, firewall=wants_firewall)
     else:
         settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
-        settings |= {"listen": listen, "advertise": advertise}
+        settings |= {"listen": listen, "advertise": advertise, "firewall": wants_firewall}
     if no_mail and settings.get("roster") is None:
         raftcluster.existing_node(directory, mail=False)  # --no-mail cannot remove mail from a cluster.
     if settings["workers"] is None:  # `Service` has the default, and would take None for "no socket".
         del settings["workers"]
     settings |= {"policy": None if policy == "none" else policy, "nameservers": nameservers or None}
-    settings |= {"firewall": wants_firewall, "may_restart": True, "notify": True}
+    settings |= {"may_restart": True, "notify": True}
     if app is not None and _needs_child(app):
         _supervise(directory, app, settings)
         return

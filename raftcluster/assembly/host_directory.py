@@ -30,6 +30,7 @@ from raftcluster.lifecycle.resumption import resume
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.membership.joining.join import Joined, JoinRequestFile
 from raftcluster.membership.joining.node_record import LEFT, has_mail
+from raftcluster.membership.state.tables import check_name
 from raftcluster.node.firewall_rules import former_hosts
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.host_state import HostState, check_finished
@@ -42,17 +43,12 @@ class HostDirectory:
     """A service's data directory. The methods need a stopped node, unless they say otherwise."""
 
     def __init__(
-        self,
-        path: Path,
-        standalone: Standalone | None,
-        product: str,
-        marks: str | os.PathLike[str] | None,
-        settings: NodeSettings,
+        self, path: Path, standalone: Standalone | None, product: str, mark: Mark, settings: NodeSettings
     ) -> None:
         self.path = path
         self.standalone = standalone
         self._product = product
-        self.mark = None if standalone is None else Mark(path, marks, is_standalone=True)
+        self._mark = mark
         self._settings = settings
         self._application = Application(
             operations.load_mail, settings.get("machines", ()), settings.get("extensions", ()), settings.get("features")
@@ -60,12 +56,12 @@ class HostDirectory:
 
     def prepare(self) -> None:
         """With `standalone`, make the directory ready for a start: give it a node that fits those settings."""
-        if (host := self.standalone) is None or self.mark is None:
+        if (host := self.standalone) is None:
             return
         has_left = resume(self.path, self._application) is HostState.LEAVING
         state = check_finished(self.path)
         if state in (HostState.EMPTY, HostState.DESTROYING):
-            self.mark.check_may_start_alone()
+            self._mark.check_may_start_alone()
             listen, advertise = self._addresses(host, host.node, is_open=False)
             bootstrap.init(
                 self.path,
@@ -81,14 +77,14 @@ class HostDirectory:
         if has_left or state is HostState.REMOVED:
             self.go_on_alone()
         node = leaving.read_node(self.path)
-        is_alone = not leaving.has_other_members(self.path)
         self._check_own_cluster(host, node)
         if host.firewall is not None:
             set_firewall(self.path, host.firewall)
-        self.set_port(is_open=not self.is_port_closed(), name=host.node if is_alone else node["name"])
-        if is_alone and node["name"] != host.node:
+        if is_renamed := node["name"] != host.node and not leaving.has_other_members(self.path):
+            _check_new_name(host.node, node["name"])
+        self.set_port(is_open=not self.is_port_closed(), name=host.node if is_renamed else node["name"])
+        if is_renamed:
             self._rename(host.node)
-        self.mark.write(is_alone=is_alone)
 
     def _check_own_cluster(self, host: Standalone, node: Mapping[str, Any]) -> None:
         """Refuse the settings that differ from those of the host's own cluster, and cannot be changed there."""
@@ -205,3 +201,11 @@ class HostDirectory:
         """Return the application as the arguments of a public function."""
         _, machines, extensions, features = self._application
         return {"machines": machines, "extensions": extensions, "features": features or ()}
+
+
+def _check_new_name(name: str, present: str) -> None:
+    try:
+        check_name(name)
+    except Rejected as error:  # With `serve`, the operator may not have typed this name, which defaults to the host's.
+        error.remedy = f"to keep the node's name, give {present} as `node` or with --node"
+        raise

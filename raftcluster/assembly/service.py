@@ -30,7 +30,7 @@ from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.app import expands_app
 from raftcluster.lifecycle.firewall_choice import set_firewall
-from raftcluster.lifecycle.forming.mark import MarkKeeper
+from raftcluster.lifecycle.forming.mark import Mark, MarkKeeper, Mode
 from raftcluster.lifecycle.readdress import readdress
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.node.backend import NodeBackend
@@ -100,9 +100,9 @@ class Service(CoreService[Node]):
             read_group: A group that may read the status.
             change_group: A group that may also change the configuration and the greylist.
             web: The address of the status page and the metrics; None for no web server.
-            marks: With a `roster` or `standalone`, the folder for the marker file that records that this host was a
-                member, and keeps it from founding a second cluster. It should not be on the same volume as `path`. With
-                None, the file is placed next to `path`.
+            marks: The folder for the marker file that records that this host was a member, and keeps it from founding a
+                second cluster. It should not be on the same volume as `path`. With None, only a `roster` or
+                `standalone` has such a file, next to `path`.
             product: As for `Node.open`.
             notify: Notify systemd when the service has started.
             dedicated: The process runs nothing else, so tune malloc, the garbage collector and the open-file limit.
@@ -138,7 +138,9 @@ class Service(CoreService[Node]):
         self._extensions = settings.get("extensions", ())
         self._open: Callable[..., Node] = partial(Node.open, path, product=product, **settings)
         self._ready_seconds = ready_seconds
-        self._directory = HostDirectory(Path(path).absolute(), standalone, product, marks, settings)
+        mode: Mode = "roster" if roster else "standalone" if standalone else "manual"
+        mark = Mark(path, marks, mode)
+        self._directory = HostDirectory(Path(path).absolute(), standalone, product, mark, settings)
         super().__init__(
             path,
             workers=workers,
@@ -146,7 +148,7 @@ class Service(CoreService[Node]):
             read_group=read_group,
             change_group=change_group,
             web=web,
-            marks=marks,
+            mark=None if mode == "manual" and marks is None else mark,
             product=product,
             roster=roster,
             join=partial(join, arbiter=bool(settings.get("arbiter")), **self._directory.code()),
@@ -207,8 +209,9 @@ class Service(CoreService[Node]):
 
     def _open_node(self) -> Node:
         extensions = self._extensions
-        if (mark := self._mark or self._directory.mark) is not None:
-            extensions = [*extensions, MarkKeeper(mark)]
+        if self._mark is not None:
+            self._mark.write()
+            extensions = [*extensions, MarkKeeper(self._mark)]
         ready_seconds = 0 if self._handover.is_restarting else self._ready_seconds
         node = self._open(extensions=extensions, ready_seconds=ready_seconds)
         backend = NodeBackend.of(node)

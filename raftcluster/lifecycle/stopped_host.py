@@ -328,12 +328,13 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
         if sockets.is_listened_at(str(path / "control.sock")):
             return _waiting(error, me)
 
-    for mark in filter(Mark.is_of_standalone_host, marks):
-        mark.check_may_start_alone()
+    for mark in marks:
+        if mark.stored_mode() == "standalone":
+            mark.check_may_start_alone()
     if failed := _failed_service(launcher):
         return failed
     cause = f"{path} holds no node" if exists(path) else f"{path} does not exist"
-    if not all(map(Mark.is_of_standalone_host, marks)) or _setting(path, "peers"):
+    if "roster" in map(Mark.stored_mode, marks) or _setting(path, "peers"):
         cause += ", but this host has a list of peers, and joins them automatically"
         return simple_step("stopped", cause, launcher.start(me))
     choices = "choose another directory with -C, or create a node with `raftcluster init` or `raftcluster join`"

@@ -70,7 +70,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         read_group: str | int | None,
         change_group: str | int | None,
         web: str | tuple[str, int] | None,
-        marks: str | os.PathLike[str] | None,
+        mark: Mark | None,
         product: str,
         roster: Roster | None,
         join: Callable[..., object],
@@ -89,7 +89,7 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._workers_group = workers_group
         self._groups: dict[Right, str | int | None] = {"read": read_group, "change": change_group}
         self._web_address = None if web is None else to_address(web, "web")
-        self._mark = None if roster is None else Mark(path, marks)
+        self._mark = mark
         self._product = product
         self._roster = roster
         self._join = join
@@ -132,8 +132,6 @@ class CoreService[NodeT: CoreNode](Stoppable):
         self._pid = os.getpid()
         if not self.form():
             raise Unavailable("stopped before the cluster was formed", subject=str(self._path))
-        if self._mark is not None:
-            self._mark.write()
         with ExitStack() as starting:
             if self._is_dedicated:
                 raise_file_limit()

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 import raftcluster
-from raftcluster import Client, Service, Standalone, StorageRefusal
+from raftcluster import Client, Rejected, Service, Standalone, StorageRefusal
 from raftcluster.lifecycle.forming import mark
 from tests.support.commands import run
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 from tests.support.parts import backend_of
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -57,6 +57,37 @@ def test_member_without_its_data_founds_no_cluster(tmp_path, service):
     raftcluster.destroy_host(tmp_path / "a", confirm="of-a")
     with service("a"):
         assert Client(tmp_path / "a").cluster.state() == "standalone"
+
+
+def test_script_with_init_if_needed_founds_no_cluster_on_a_member_without_its_data(tmp_path, monkeypatch):
+    marks = tmp_path / "marks"
+    monkeypatch.setenv("RAFTCLUSTER_MARKS", str(marks))
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+
+    def init_if_needed():
+        return run(
+            tmp_path / "a", "init", "--if-needed", "--name", "mail", "--node", "a", "--listen", first, "--no-mail"
+        )
+
+    assert init_if_needed().returncode == 0
+    with Service(tmp_path / "a", marks=marks):
+        pass
+    shutil.rmtree(tmp_path / "a")  # A host that was always alone may start afresh.
+    assert init_if_needed().returncode == 0
+    with Service(tmp_path / "a", marks=marks, ready_seconds=PATIENCE_SECONDS) as founder:
+        token = founder.node.members.invite("b")
+        raftcluster.join(tmp_path / "b", address=first, token=token, node="b", listen=second)
+        eventually(lambda: any(marks.glob("*.member")))
+    assert init_if_needed().returncode == 0
+
+    shutil.rmtree(tmp_path / "a")
+    refused = init_if_needed()
+    assert refused.returncode == StorageRefusal.exit_code
+    assert "was a member of cluster mail" in refused.stderr
+    assert not (tmp_path / "a").exists()
+    assert "restore" in run(tmp_path / "a", "status").stdout
+    raftcluster.destroy_host(tmp_path / "a", confirm="mail")
+    assert init_if_needed().returncode == 0
 
 
 @pytest.mark.parametrize(
@@ -127,5 +158,7 @@ def test_settings_that_cannot_change_are_refused(tmp_path, service):
     for name, value in {"cluster": "other", "mail": True, "realm": "EXAMPLE.ORG"}.items():
         with pytest.raises(StorageRefusal, match=f"created with {name}="), service("a", **{name: value}):
             pass
+    with pytest.raises(Rejected, match="give a as `node` or with --node"), service("a", node="mail_host"):
+        pass
     with service("a"):
         pass

@@ -3,8 +3,8 @@
 An empty directory alone does not show whether its host is new, was wiped, or started without its volume. An empty host
 also writes a mark when it hears from an observer that has the cluster's data, since that observer may stop.
 
-A standalone host counts as a member only while its cluster has other members. While it is alone, its mark only names
-the volume of its data, if that is not the mark's own volume. So emptying its directory starts it afresh.
+A host without a roster counts as a member only while its cluster has other members. While it is alone, its mark only
+names the volume of its data, if that is not the mark's own volume. So emptying its directory starts it afresh.
 """
 
 import hashlib
@@ -13,7 +13,7 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from raftcluster.errors import RaftclusterError, StorageRefusal
 from raftcluster.extension import Extension, NodeContext
@@ -21,13 +21,16 @@ from raftcluster.internal.concurrency.background import UNTIL_WOKEN, BackgroundT
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.volumes import mount_points
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory, read_object, refusals, replace_file, sync_directory
 
 log = get_logger("raftcluster.forming")
 
 _FOLDER: Final = "marks"
 """Field of node.json that names the mark's folder, so that the teardown can find the mark."""
-_STANDALONE: Final = "standalone"
+
+type Mode = Literal["roster", "standalone", "manual"]
+"""What gives an empty directory its node: the service by either of these settings, or the operator."""
 
 
 class Mark:
@@ -37,9 +40,9 @@ class Mark:
     """
 
     def __init__(
-        self, path: str | os.PathLike[str], folder: str | os.PathLike[str] | None, *, is_standalone: bool = False
+        self, path: str | os.PathLike[str], folder: str | os.PathLike[str] | None, mode: Mode = "roster"
     ) -> None:
-        self.is_standalone = is_standalone
+        self.mode = mode
         self._directory = Path(os.path.abspath(path))
         self._folder = None if folder is None else os.path.abspath(folder)
         if self._folder is None:
@@ -62,7 +65,7 @@ class Mark:
         """Return the fields of node.json that `of_node` uses to find this mark."""
         return {_FOLDER: self._folder}
 
-    def write(self, *, is_alone: bool = False) -> None:
+    def write(self) -> None:
         """Write the mark for a node that is about to start.
 
         If the mark cannot be written, this sets `failure` instead of raising, so that the node can still run.
@@ -72,6 +75,8 @@ class Mark:
                 node = directory.read_node()
                 if node.get(_FOLDER) != self._folder:
                     directory.update_node(**self.node_fields())
+                keystore = Keystore(directory, node["cluster_id"], node["node_id"])
+                is_alone = self.mode != "roster" and not keystore.trust().peers
         except RaftclusterError:  # Opening the node reports what is wrong with its directory.
             return
         self.update("" if is_alone else node["cluster"])
@@ -79,7 +84,7 @@ class Mark:
     def update(self, cluster: str) -> None:
         """Record that the host is a member of `cluster`, or with "" that it is alone. May set `failure`."""
         content = {"cluster": cluster, "directory": str(self._directory), "volume": _volume_of(self._directory)}
-        content |= {_STANDALONE: "yes"} if self.is_standalone else {}
+        content |= {} if self.mode == "roster" else {"mode": self.mode}
         is_current = self._read() == content
         if cluster and not is_current:
             self._store(content)
@@ -117,6 +122,8 @@ class Mark:
         try:
             self._replace(content)
         except RaftclusterError as error:
+            if self.mode == "manual":  # Such a service never founds a cluster.
+                return
             failure = (
                 f"the mark {self.file} cannot be written, so this host could found a second cluster if it starts "
                 f"without its data: {error.message} (choose a folder that the node's user may write to with --marks or "
@@ -173,9 +180,9 @@ class Mark:
             return
         raise StorageRefusal(text, subject=str(self._directory), remedy=remedy)
 
-    def is_of_standalone_host(self) -> bool:
-        """Return True if a service with `standalone` has written the mark, and False if one with a roster has."""
-        return _STANDALONE in (self._read() or {})
+    def stored_mode(self) -> str:
+        """Return the `Mode` of the service that has written the mark."""
+        return str((self._read() or {}).get("mode", "roster"))
 
     def unmounted_volume(self) -> str:
         """If the volume that held the member's data is not mounted, return its mount point. Otherwise return ""."""
@@ -211,7 +218,7 @@ def _volume_of(folder: Path) -> str:
 class MarkKeeper(Extension):
     """Raises the `mark` alarm on a member whose mark could not be written, and so could found a second cluster.
 
-    A standalone host gains and loses its partners while its node runs, so there the mark also follows the members.
+    A host gains and loses its partners while its node runs, so without a roster the mark also follows the members.
     """
 
     name = "raftcluster-mark"
@@ -225,7 +232,7 @@ class MarkKeeper(Extension):
         context.host.on_apply("cluster", lambda index: self._task.wake())
 
     def start(self) -> None:
-        if self._mark.is_standalone:
+        if self._mark.mode != "roster":
             self._task.start()
 
     def close(self) -> None:
