@@ -66,48 +66,48 @@ if TYPE_CHECKING:
 class CoreNodeApi(Closing):
     """The API of a running node. The subclass `CoreNode` builds the components that are declared here."""
 
-    config: Config
+    config: "Config"
     """Reads and changes the cluster's configuration."""
-    lease: Leases
+    lease: "Leases"
     """Grants leases, each of which has one holder in the cluster at a time."""
-    notifications: Notifications
+    notifications: "Notifications"
     """Publishes, lists and acknowledges notifications."""
     leaders: Leaders
     """Notifies watchers of the current leader. Usually used through `on_leader`."""
-    members: Members
+    members: "Members"
     """Lists, invites and removes the cluster's members."""
-    tokens: Tokens
+    tokens: "Tokens"
     """Lists and revokes the tokens with which hosts may join."""
-    certs: Certs
+    certs: "Certs"
     """Shows and renews the cluster's certificates."""
-    backups: ScheduledBackups
+    backups: "ScheduledBackups"
     """Writes scheduled backups."""
-    teardown: Teardown
+    teardown: "Teardown"
     """Shows what `destroy` would remove, and how far it has come."""
 
     _audit_trails: list[AuditTrail]
-    _auditor: Auditor
-    _directory: DataDirectory
-    _extensions: Extensions
+    _auditor: "Auditor"
+    _directory: "DataDirectory"
+    _extensions: "Extensions"
     _metadata: dict[str, Any]
     """The content of node.json: the node's identity, its listen address, and its cluster."""
     _has_app: bool
     """Whether commands that work on the data directory need the --app option."""
     _leader_followers: Followers
-    _leader_view: LeaderView
-    _machines: MachineSet
-    _membership: NodeMembership
-    _mesh: Mesh
-    _objects: Objects
-    _overview: Overview
-    _own_vote: OwnVote
-    _readiness: Readiness
-    _replication: Replication
-    _runtime: Runtime
-    _status_reader: StatusReader
-    _storage: NodeStorage
-    _supervision: Supervision
-    _verifier: Verifier
+    _leader_view: "LeaderView"
+    _machines: "MachineSet"
+    _membership: "NodeMembership"
+    _mesh: "Mesh"
+    _objects: "Objects"
+    _overview: "Overview"
+    _own_vote: "OwnVote"
+    _readiness: "Readiness"
+    _replication: "Replication"
+    _runtime: "Runtime"
+    _status_reader: "StatusReader"
+    _storage: "NodeStorage"
+    _supervision: "Supervision"
+    _verifier: "Verifier"
 
     if TYPE_CHECKING:  # `CoreNode` implements the steps that need more than this module may import.
 
