@@ -280,12 +280,20 @@ def test_background_task_is_not_deduplicated_after_its_context_exits(host: Host,
 @pytest.mark.slow
 def test_call_keeps_its_request_id_after_its_caller_times_out(cluster: Cluster, name: str, monkeypatch) -> None:
     config = cluster[0].config
-    left = threading.Event()
-    monkeypatch.setattr(config._typed, "check", lambda *_: left.wait())
+    begun, left = threading.Event(), threading.Event()
+
+    def check(*_) -> None:
+        begun.set()
+        left.wait(60)
+
+    monkeypatch.setattr(config._typed, "applies_to", lambda key: True)
+    monkeypatch.setattr(config._typed, "check", check)
 
     async def attempt() -> None:
         with suppress(TimeoutError), once(name):
-            await asyncio.wait_for(config.aset(name, 1), 0.01)
+            call = asyncio.create_task(config.aset(name, 1))
+            assert await asyncio.to_thread(begun.wait, 60)  # A call that has not begun would simply be canceled.
+            await asyncio.wait_for(call, 0)
         left.set()
 
     asyncio.run(attempt())
