@@ -143,16 +143,20 @@ def test_tombstone_does_not_cut_short_the_wait_for_a_member_that_still_claims(tm
         claim_share(self, on_progress)
 
     monkeypatch.setattr(MessageDivision, "claim_share", slowly)
-    with form(tmp_path, 2) as cluster:
-        stack.callback(resumed.set)
-        ids = [hold(node, message(node.name)) for node in cluster]
-        eventually(lambda: all(file_of(node, message_id).exists() for node in cluster for message_id in ids))
-        cluster[0].destroy("test", every_node=True, keep_data=True)
-        find_tombstone = partial(Archive(archive(cluster.path(0))).find, cluster[0].cluster_id)
-        eventually(find_tombstone)
-        backend_of(cluster[0]).bury(find_tombstone())  # A node also finds it by itself while it has no leader.
-        resumed.set()
-        assert [reopen(stack, cluster, number).quarantine.usage()["messages"] for number in range(2)] == [1, 1]
+    cluster = stack.enter_context(form(tmp_path, 2))
+    stack.callback(resumed.set)
+    ids = [hold(node, message(node.name)) for node in cluster]
+    eventually(lambda: all(file_of(node, message_id).exists() for node in cluster for message_id in ids))
+    cluster[0].destroy("test", every_node=True, keep_data=True)
+    find_tombstone = partial(Archive(archive(cluster.path(0))).find, cluster[0].cluster_id)
+    eventually(find_tombstone)
+    backend_of(cluster[0]).bury(find_tombstone())  # A node also finds it by itself while it has no leader.
+    decide, deciders = reconciler.decide, []
+    monkeypatch.setattr(reconciler, "decide", lambda view, local: deciders.append(local.node_id) or decide(view, local))
+    eventually(lambda: cluster[0].closed or deciders.count(cluster[0].id) > 1, what="it has seen the tombstone")
+    assert not cluster[0].closed
+    resumed.set()
+    assert [reopen(stack, cluster, number).quarantine.usage()["messages"] for number in range(2)] == [1, 1]
 
 
 def test_file_of_a_deferred_message_is_no_former_mail_after_a_dismantling_or_a_join(tmp_path, stack):
