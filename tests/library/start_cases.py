@@ -176,6 +176,6 @@ def public_methods(host: Any) -> set[str]:
         for prefix, owner in owners.items()
         for name in dir(owner)
         if not name.startswith("_")
-        and callable(getattr(owner, name))
+        and callable(getattr(owner, name, None))  # A worker lacks what only a node has.
         and not (name.startswith("a") and hasattr(owner, name[1:]))
     }

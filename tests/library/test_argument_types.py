@@ -6,6 +6,7 @@ The cases come from the signatures of a node and a worker, so that no new call i
 import asyncio
 import enum
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import wraps
@@ -120,7 +121,7 @@ def test_timedelta_is_refused_with_the_name_of_its_parameter(cluster: Cluster, h
     values |= {"client": "192.0.2.7", "sender": "", "recipient": "ben@example.org"}
     outcomes = {}
     for path, method in _methods(host, NODE_PARTS if host is cluster[0] else WORKER_PARTS):
-        parameters = inspect.signature(method).parameters.values()
+        parameters = inspect.signature(method, annotation_format=Format.STRING).parameters.values()
         needed = [each for each in parameters if each.default is each.empty and each.kind is not each.VAR_KEYWORD]
         for name in [each.name for each in parameters if _takes_seconds(each)]:
             given = {each.name: values.get(each.name, "a") for each in needed} | {name: MINUTE}

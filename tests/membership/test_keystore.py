@@ -315,7 +315,7 @@ def test_unreadable_file_error_includes_the_path_and_suggests_a_fix(
         return real(file, **how)
 
     monkeypatch.setattr(os, "stat", refuse)
-    for ask in (verify, cleanup.is_marked, lambda where: list(raftcluster.read_events(where)), raftcluster.read_logs):
+    for ask in (verify, read_state, lambda where: list(raftcluster.read_events(where)), raftcluster.read_logs):
         with pytest.raises(Refusal) as caught:
             ask(path)
         assert str(path) not in caught.value.message

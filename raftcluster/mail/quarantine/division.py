@@ -37,7 +37,6 @@ from raftcluster.mail.quarantine import machine
 from raftcluster.mail.quarantine.copies.copies import STREAM, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.held_mail import KEY
 from raftcluster.mail.quarantine.machine import (
-    BATCH_MESSAGES,
     ID_BYTES,
     NAME,
     RELEASES,
@@ -96,7 +95,7 @@ class MessageDivision(Divisible):
 
         # The members claim their own messages first and side by side, so that few are left to ask each other about.
         own = (each for each in unclaimed() if each.content.node == host.name)
-        for messages in chain(*(batched(each, BATCH_MESSAGES, strict=False) for each in (own, unclaimed()))):
+        for messages in chain(*(batched(each, machine.BATCH_MESSAGES, strict=False) for each in (own, unclaimed()))):
             usable = []
             for message in messages:
                 if self._can_release(message, is_reading=time.monotonic() < end_of_reading):
@@ -219,7 +218,8 @@ def _needs_file(message: HeldMessage) -> bool:
 
 
 def _read_ids(after: bytes, tables: ReadTables, now: int) -> list[bytes]:
-    return [message_id for message_id, _ in tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)]
+    rows = tables.scan(STATES, after + b"\0" if after else b"", limit=machine.BATCH_MESSAGES)
+    return [message_id for message_id, _ in rows]
 
 
 def _read_without_keeper(ids: Sequence[bytes], tables: ReadTables, now: int) -> list[HeldMessage]:
