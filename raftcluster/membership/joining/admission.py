@@ -439,7 +439,9 @@ class Admission:
             raise rejected("token-name", text, subject=name, remedy=f"join with --node {token.name}")
         # A host that rejoins repeats the product with which it first joined, whatever it runs now.
         may_be_rejoining = "former" in asked or len(view.members) > len(view.live())
-        if VERSION_FIELD not in stream.greeting and not may_be_rejoining:
+        if VERSION_FIELD in stream.greeting:
+            check_release(name, f"raftcluster/{stream.greeting[VERSION_FIELD]!s:.40}")
+        elif not may_be_rejoining:
             check_release(name, asked["product"])
         self._check_compatible(view, asked, skew_s)
 
@@ -587,8 +589,8 @@ def generation_progress(view: ClusterView, number: int) -> str:
 def check_release(name: str, product: str) -> None:
     """Raise `Rejected` if the product of the joiner `name` shows a release that is too old to link with this one.
 
-    Joiners up to 1.0.0 do not state their version in any other way. Under an application's own product, an old one is
-    refused only because it lacks a feature that the cluster has enabled.
+    Joiners up to 1.0.0, and requests in files, do not state their version in any other way. Under an application's own
+    product, an old one is then refused only because it lacks a feature that the cluster has enabled.
     """
     if is_too_old_product(product):
         raise rejected(
