@@ -180,7 +180,7 @@ class CallTable:
         has_default = offer_of(api).get("has_default")
         by_name = _binder(api)
         if default := (inspect.unwrap(api).__kwdefaults__ or {}).get("consistency"):
-            by_name = _with_consistency(by_name, default)  # A node of 2.0 has another default for some calls.
+            by_name = _with_consistency(by_name, default)  # The client needs it to recognize a local read.
         self._add(name, api, fields)
 
         def finish(value: Value) -> Any:

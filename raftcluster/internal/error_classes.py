@@ -1,7 +1,7 @@
 """The table that gives an error its class where only its code and texts have survived.
 
 The log stores no class, a socket carries only those of `raftcluster.errors`, and a stored code or text never changes.
-Whoever reads an error from the log or from another process builds it with `error_for`, and it keeps that class.
+An error from the log or from another process is built with `error_for`, and keeps that class.
 
 Some stored rejections, and some errors that a node of 3.0 sends, have no code of their own, and can be told apart only
 by their wording. No other module looks at the wording of an error.

@@ -1,4 +1,4 @@
-"""Reports the progress of a long call, so that whoever waits for it can tell it from a hung one."""
+"""Reports the progress of a long call, so that its caller can tell it from a hung one."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager

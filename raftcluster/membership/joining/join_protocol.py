@@ -103,7 +103,7 @@ class Bundle:
     """The revision of the tables from which the bundle was built."""
     chain: Sequence[ManifestLink]
     has_safe_defaults: bool = False
-    """True if the cluster has enabled `raftcluster.safe-defaults`, and so has no member of release 1.0."""
+    """True if the cluster has enabled `raftcluster.safe-defaults`. Only a joiner of 3.0 checks it."""
     hash_seed: Value = dataclasses.field(default=None, repr=False)
     """The record of the cluster's secret hash seed, if the bundle came over a connection from a member that has one."""
 

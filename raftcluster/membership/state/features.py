@@ -56,7 +56,7 @@ BASELINE: Final = frozenset(
         "raftcluster.rename-product",
     ]
 )
-"""The features that every node has with which a member of 2.0 can link. A later one must not be added here."""
+"""The features of 1.0. A leader of 3.0 reports no others for an absent member, so a later one must not be added."""
 ASSUMED: Final = "assumed_features"
 """Key in node.json that is set if a backup was restored without `features`. It lists the application's own features.
 
