@@ -51,14 +51,15 @@ _checked_interpreters: Final[set[str]] = set()
 """Paths of the interpreters that have passed `check_interpreter`."""
 
 
-def check_interpreter() -> None:
+def check_interpreter(*, again: bool = False) -> None:
     """Raise `Refusal` if the child process that signs certificates cannot run.
 
     Without this check, the problem would go unnoticed until certificates are due. A trial run takes 0.15 s of CPU time,
-    and a successful one is not repeated in this process. May be called from any thread except the tick thread.
+    and a successful one is repeated in this process only with `again`, for a package that may have been replaced.
+    May be called from any thread except the tick thread.
     """
     executable = interpreter.executable()
-    if executable not in _checked_interpreters:
+    if again or executable not in _checked_interpreters:
         output = _run_child(TRIAL, b"", MINT_SECONDS)
         if output != f"{__name__}\n".encode():
             raise _refusal(f"took longer than {MINT_SECONDS} s" if output is None else f"wrote {output!r:.80}")

@@ -26,12 +26,14 @@ from raftcluster.errors import (
 )
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.records import plain
+from raftcluster.internal.retries.commitment import Parts
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import exchange, keeping_data
 from raftcluster.lifecycle.destruction import QUORUM_SECONDS, check_confirmed
 from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.teardown_watch import TEARDOWN_SECONDS, unreached_error
 from raftcluster.membership.api import MEMBER_CHANGE_TIMEOUT, check_note
+from raftcluster.membership.changes.removal import check_no_other_removal
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.comparison import Comparison
 from raftcluster.membership.joining.node_record import JOINED_WITH, LEFT
@@ -41,6 +43,7 @@ from raftcluster.membership.teardown.destruction import DESTROY_TIMEOUT
 from raftcluster.membership.trust.manifests import is_endorsed
 from raftcluster.node.backend import NodeBackend
 from raftcluster.storage.directory import refusals
+from raftcluster.transport import mint
 from raftcluster.transport.certificates import Token
 
 _HOST_OPTIONS: Final = frozenset(["node", "listen", "advertise", "firewall", "realm", "arbiter"])
@@ -128,11 +131,15 @@ class ClusterSteps:
             if token.id in self._node.metadata.get(JOINED_WITH, ()):
                 return join()  # It only returns the earlier result.
             self._check_alone()
+            if any(each.token_id == token.id for each in self._node.api.tokens.list()):
+                name = self._node.api.name
+                raise Rejected(f"{name} has made this invitation", subject=name, remedy="use it on the invited host")
             if dry_run:
                 return self._preview(join)
             # An interrupted join may have used the token, with which only that join can go on.
             if not self._has_begun_to_join():
                 join(dry_run=True, progress=lambda text: None)
+                self._check_alone()  # The restart would cut off a host that has been admitted here meanwhile.
             return self._restart_to_join(join)
 
         return notes.with_result(self._restarter.take(step))
@@ -213,6 +220,7 @@ class ClusterSteps:
 
     def dismantle(self, *, confirm: str, reason: str = "", author: str = "") -> None:
         """Implement `ClusterHost.dismantle`."""
+        mint.check_interpreter(again=True)
         event_id = self._commit_dismantling(confirm, reason, author)
 
         def has_restarted() -> bool:
@@ -242,11 +250,10 @@ class ClusterSteps:
         node = self._node
         if confirm:
             check_confirmed(node.metadata, confirm)
-        with suppress(Unavailable, Removed):  # The node has just lost its cluster.
-            view, _ = read_own_view(node)
-            if self._is_alone(view) and view.destruction is None:
-                self._turn_others_away(is_confirmed=bool(confirm), reason=reason, author=author)
-                return
+        stay_alone = partial(self._stay_alone, is_confirmed=bool(confirm), reason=reason, author=author)
+        if stay_alone():
+            return
+        mint.check_interpreter(again=True)  # Without new certificates, the host would be left without a node.
         handover = self._restarter.handover
         survived_removal = handover.survives_removal
         handover.survives_removal = True
@@ -256,7 +263,8 @@ class ClusterSteps:
             except (Unavailable, OutcomeUnknown, InProgress, Rejected, Removed) as error:
                 if not self._has_stopped():
                     self._overrule(error, is_confirmed=bool(confirm))
-            self._restarter.restart(partial(self._directory.go_on_alone, reason, author))
+            if not stay_alone():  # The others may have left first.
+                self._restarter.restart(partial(self._directory.go_on_alone, reason, author))
         finally:
             handover.survives_removal = survived_removal
 
@@ -287,7 +295,7 @@ class ClusterSteps:
             try:
                 self._ask_to_go(is_confirmed=is_confirmed, reason=reason, author=author)
                 return
-            except Unavailable as error:
+            except (Unavailable, Rejected) as error:  # Another host's step may have overtaken this one.
                 is_busy = error.code in ("change-under-way", "generation-under-way")
                 if time.monotonic() - began > (MEMBER_CHANGE_TIMEOUT if is_busy else QUORUM_SECONDS):
                     raise
@@ -299,6 +307,9 @@ class ClusterSteps:
         if view.destruction is None:
             view = node.api.query("cluster", ClusterView.read, consistency="linearizable", deadline=_READ_SECONDS)
         if view.destruction is None:
+            if self._is_alone(view):
+                return
+            check_no_other_removal(view, node.api.id)
             voters = node.replication.runtime.call(lambda replica: replica.journal.voters())
             if voters != {node.api.id} or len(view.live()) > 2:
                 self._remove_this_host(is_confirmed=is_confirmed, reason=reason, author=author)
@@ -318,13 +329,27 @@ class ClusterSteps:
                 raise
             remove(force=True)  # The host keeps all its held messages.
 
-    def _turn_others_away(self, *, is_confirmed: bool, reason: str, author: str) -> None:
-        """Revoke the invitations of a host that is alone, and close its port unless former members may need it."""
-        _, invitations = read_own_view(self._node)
-        for each in invitations:
-            self._node.api.tokens.revoke(each.token_id, reason=reason, author=author)
-        if is_confirmed or not self._restarter.is_port_needed():
-            self._restarter.close_port()
+    def _stay_alone(self, *, is_confirmed: bool, reason: str, author: str) -> bool:
+        """Revoke the invitations of a host that is alone, and close its port unless former members may need it.
+
+        Return False if the host has a cluster to leave.
+        """
+        with Parts("leaving") as parts:
+            while True:
+                try:
+                    view, invitations = read_own_view(self._node)
+                except Unavailable, Removed:  # The node has just lost its cluster.
+                    return False
+                if not self._is_alone(view) or view.destruction is not None:
+                    return False
+                if not invitations:
+                    break
+                with suppress(Rejected):  # A host has just joined with it, which the next view shows.
+                    self._node.api.tokens.revoke(invitations[0].token_id, reason=reason, author=author)
+                    parts.has_begun = True
+            if is_confirmed or not self._restarter.is_port_needed():
+                self._restarter.close_port()
+        return True
 
 
 class _Notes:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from raftcluster.codec import Value
+    from raftcluster.internal.retries.commitment import Parts
     from raftcluster.membership.changes.removal import Quorum
     from raftcluster.membership.joining.comparison import Inventory
     from raftcluster.membership.state.records import Member
@@ -41,8 +42,8 @@ class LocalMember(Protocol):
     def on_moved(self, node_id: str, address: Address) -> None:
         """Link with a member at a new address, before the tables have that address."""
 
-    def on_renaming(self, old: str, new: str, author: str) -> None:
-        """Copy what is stored under a member's old name to its new name."""
+    def on_renaming(self, old: str, new: str, author: str, parts: Parts) -> None:
+        """Copy what is stored under a member's old name to its new name, and tell `parts` of each change."""
 
     def stored_chain(self) -> Sequence[ManifestLink]:
         """Return the manifest chain on this node's disk, which is still readable after its removal."""

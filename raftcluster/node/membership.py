@@ -19,6 +19,7 @@ from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.retries.commitment import Parts
 from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.forming.inviter import Inviter
 from raftcluster.lifecycle.forming.roster import Roster
@@ -316,7 +317,7 @@ class NodeMembership:
             self._firewall.wake()
         return forgotten
 
-    def on_renaming(self, old: str, new: str, author: str) -> None:
+    def on_renaming(self, old: str, new: str, author: str, parts: Parts) -> None:
         """Copy a member's config overrides to its new name.
 
         The member keeps using the overrides under its old name until it restarts.
@@ -326,6 +327,7 @@ class NodeMembership:
         for key in self._config.keys(prefix, consistency="linearizable"):
             new_key = override(new, key.removeprefix(prefix))
             self._config.set(new_key, self._config.get(key), reason=reason, author=author)
+            parts.has_begun = True
 
     def _on_removed(self) -> None:
         """Stop this node permanently, as after a failure, because it was removed. Called by the reconciler."""

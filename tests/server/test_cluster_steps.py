@@ -17,6 +17,7 @@ from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.membership.reconciliation import reconciler
 from raftcluster.node import firewall_rules
 from raftcluster.testing import Cluster
+from raftcluster.transport import mint
 from tests.support.helpers import eventually, free_ports
 from tests.support.parts import backend_of
 
@@ -63,6 +64,9 @@ def test_hosts_join_with_a_preview_and_dismantle_their_cluster():
             with pytest.raises(Rejected) as caught:
                 second.join(text)
             assert token not in str(caught.value)
+        for dry_run in (True, False):
+            with pytest.raises(Rejected, match="mx0 has made this invitation"):
+                first.join(invitation, dry_run=dry_run)
         assert second.join(invitation, dry_run=True).replaced == {"config": ["spam/threshold"]}
         assert (cluster[1], second.state()) == (node, "standalone")
 
@@ -135,7 +139,6 @@ def test_leaving_without_the_cluster_needs_a_confirmation(obstacle):
         cluster.client(0).members.remove("mx2")
 
 
-@pytest.mark.nightly
 def test_host_with_the_only_copy_of_held_mail_leaves_only_with_a_confirmation(monkeypatch):
     with Cluster(2, standalone=True, quarantine=True) as cluster:
         form(cluster, 1)
@@ -149,6 +152,16 @@ def test_host_with_the_only_copy_of_held_mail_leaves_only_with_a_confirmation(mo
         host(cluster, 1).leave("test")
         assert (host(cluster, 1).state(), held(cluster, 1)) == ("standalone", {message})
         cluster.client(0).quarantine.discard(message)  # The cluster's final check would report the lost file.
+
+
+def test_member_stays_if_its_package_can_no_longer_sign_certificates(monkeypatch):
+    with Cluster(2, standalone=True) as cluster:
+        form(cluster, 1)
+        monkeypatch.setattr(mint, "TRIAL", "import raftcluster.replaced")
+        for step in (host(cluster, 1).leave, host(cluster, 1).dismantle):
+            with pytest.raises(Refusal, match="the process that signs certificates"):
+                step("test")
+        assert [host(cluster, number).state() for number in (0, 1)] == ["member", "member"]
 
 
 @pytest.mark.nightly

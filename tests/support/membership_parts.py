@@ -50,7 +50,7 @@ class BareNode:
     def on_moved(self, node_id: str, address: object) -> None:
         pass
 
-    def on_renaming(self, old: str, new: str, author: str) -> None:
+    def on_renaming(self, old: str, new: str, author: str, parts: object) -> None:
         pass
 
     def stored_chain(self) -> tuple[()]:

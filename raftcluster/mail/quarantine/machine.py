@@ -57,7 +57,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults
+from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults, has_strict_guarantees
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.internal.machines.machine_parts import (
     NUMBER,
@@ -371,6 +371,8 @@ class QuarantineMachine(GatedMachine):
                 return None
             case ["hand-over", node_id, node]:
                 _check_origin(node_id=node_id, node=node)
+                if has_strict_guarantees():
+                    self._check_only_hand_over(tables, time, node_id)
                 _put_hand_over(tables, HandOver(node_id, node, time, time + HAND_OVER_MS, is_complete=False))
                 return time
             case ["end-hand-over", node_id, since, bool(is_complete)]:
@@ -394,6 +396,14 @@ class QuarantineMachine(GatedMachine):
             return
         if self.gate.member_named(node) in (pause.node_id, ""):  # Its last captures may arrive after its removal.
             raise TryAgain(f"{node} is being removed, and holds no new mail", subject=node, remedy="try again later")
+
+    def _check_only_hand_over(self, tables: ReadTables, time: int, node_id: str) -> None:
+        """Raise `TryAgain` while another member hands over its messages. Each might count on the other's copies."""
+        pause = read_hand_over(tables)
+        if pause is None or pause.node_id == node_id or time >= pause.until:
+            return
+        if self.gate.member_named(pause.node) == pause.node_id:
+            raise TryAgain(f"{pause.node} is being removed", subject=pause.node, remedy="try again later")
 
     def tick(self, tables: Tables, time: int) -> None:
         """Apply a changed retention to the next batch of messages, and remove expired messages."""

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import RaftclusterError, TryAgain
 from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
@@ -90,10 +90,14 @@ def hand_over_files(
     divisibles = [kind for kind in kinds if can_pause and isinstance(kind, Divisible)]
     with outside_once():
         pauses = []
-        with suppress(RaftclusterError):
-            for kind in divisibles:
-                pauses.append((kind, kind.begin_hand_over(member)))
-        for kind, pause in pauses:
+        for kind in divisibles:
+            try:
+                pause = kind.begin_hand_over(member)
+            except TryAgain:
+                raise
+            except RaftclusterError:
+                break
+            pauses.append((kind, pause))
             on_failure.callback(_cancel_hand_over, kind, member, pause)
         losses = files_only_on(member, kinds, seconds)
         check_nothing_lost(losses, f"keep {member.name} running, and try again when another member has fetched them")

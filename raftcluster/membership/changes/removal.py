@@ -35,8 +35,9 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from raftcluster.codec import Value, pack
-from raftcluster.errors import InProgress, Rejected
+from raftcluster.errors import InProgress, Rejected, TryAgain
 from raftcluster.internal.error_classes import OTHER_CASES, try_again
+from raftcluster.internal.machines.confinement import has_strict_guarantees
 from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.state.records import Member, rejected
@@ -149,6 +150,20 @@ class Quorum:
         return ", ".join(sorted(names.get(node_id, node_id) for node_id in nodes - self.up))
 
 
+def being_removed(name: str) -> TryAgain:
+    """Return the error for a step that has to wait for the removal of the member `name`."""
+    text = f"{name} is being removed: one change of members at a time"
+    return try_again(
+        "change-under-way", text, subject=name, remedy="try again when it is done; see `raftcluster members`"
+    )
+
+
+def check_no_other_removal(view: ClusterView, node_id: str) -> None:
+    """Raise `TryAgain` if a member other than `node_id` is being removed."""
+    if view.removing not in ("", node_id):
+        raise being_removed(view.members[view.removing].name)
+
+
 def is_removable_partner(view: ClusterView, voters: Collection[str], node_id: str) -> bool:
     """Return True if the member has given up its vote for a planned stop, and the only voter can remove it alone.
 
@@ -253,6 +268,8 @@ def _leaving(tables: WritableClusterTables, time: int, node_id: str) -> Value:
     # A demotion also takes away a vote. An observer has none, so its removal need not wait for a demotion.
     if tables.demoting() not in ("", node_id) and member.role != "observer":
         raise change_under_way(tables.check_member(tables.demoting()))
+    if has_strict_guarantees():
+        tables.revoke_spare_invitations(member.name, time)
     tables.put(FACTS, b"leaving", pack(node_id))
     return None
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from raftcluster.internal.machines.confinement import has_safe_defaults
+from raftcluster.internal.machines.confinement import has_safe_defaults, has_strict_guarantees
 from raftcluster.membership.state.features import report
 from raftcluster.membership.state.product import end_renaming
 from raftcluster.membership.state.records import Invitation, product_name, rejected
@@ -108,6 +108,8 @@ def _name(tables: WritableClusterTables, time: int, node_id: str, name: str) -> 
     member = tables.check_member(node_id)
     check_name(name)
     tables.check_name_free(name)
+    if has_strict_guarantees():
+        tables.revoke_spare_invitations(member.name, time)
     tables.put_member(replace(member, name=name))
     return member.name
 

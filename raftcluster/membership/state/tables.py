@@ -6,7 +6,7 @@ point-in-time copy of the tables, on which code outside `apply` bases its decisi
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from typing import Final, Self
 
@@ -151,6 +151,11 @@ class ClusterTables:
         """Return all stored invitations."""
         return [Invitation.unpack(value) for _, value in self.scan(TOKENS, limit=MAX_INVITATIONS)]
 
+    def spare_invitations(self, name: str, time: int) -> list[Invitation]:
+        """Return the open invitations for a member's name, which would admit a host as soon as the name is free."""
+        unused = (each for each in self.invitations() if each.name == name and each.used_by is None)
+        return [each for each in unused if not each.revoked and each.expires > time]
+
     def invitation(self, token_id: str) -> Invitation | None:
         """Return the invitation for `token_id`, or None if it is not stored."""
         return self._read(TOKENS, token_id.encode(), Invitation)
@@ -286,6 +291,11 @@ class WritableClusterTables(ClusterTables):
     def put_invitation(self, token: Invitation) -> None:
         """Store an invitation."""
         self.put(TOKENS, token.token_id.encode(), token.pack())
+
+    def revoke_spare_invitations(self, name: str, time: int) -> None:
+        """Revoke the `spare_invitations`, in the command that gives up the name."""
+        for token in self.spare_invitations(name, time):
+            self.put_invitation(replace(token, revoked=True))
 
     def put_generation(self, generation: Generation) -> None:
         """Store a generation."""

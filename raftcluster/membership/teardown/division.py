@@ -50,7 +50,10 @@ class Divisible(ABC):
 
     @abstractmethod
     def begin_hand_over(self, member: Member) -> int:
-        """Keep a running member from adding records, because it is about to be removed. Return an id for that pause."""
+        """Keep a running member from adding records, because it is about to be removed. Return an id for that pause.
+
+        Raises `TryAgain` during the pause of another member.
+        """
 
     @abstractmethod
     def complete_hand_over(self, member: Member, pause: int) -> None:
