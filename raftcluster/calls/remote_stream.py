@@ -7,7 +7,6 @@ not delivered anything yet. A position is valid only in its cluster, so in anoth
 """
 
 import math
-import time
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -24,6 +23,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.records import Decoder, unchanged
 from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Idle, Iteration
+from raftcluster.internal.waiting.deadlines import Deadline
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 
 
@@ -195,22 +195,20 @@ class RemoteCursor:
 class PageCursor(RemoteCursor):
     """A cursor over the pages of a long result. The node has the timeout of a plain call for each page."""
 
-    _expires_at: float | None = None
+    _deadline: Deadline | None = None
 
     def take(self) -> Value | None:
         page = super().take()
         if page is not None:
-            self._expires_at = None
+            self._deadline = None
         return page
 
     def fetch(self) -> Idle | None:
         if super().fetch() is None:
             return None
-        now = time.monotonic()
-        if self._expires_at is None:
-            self._expires_at = now + (self._client.timeout or ANSWER_SECONDS)
-        if now < self._expires_at:
-            return Idle(self._expires_at - now)
+        self._deadline = self._deadline or self._client.deadline(self._client.timeout or ANSWER_SECONDS)
+        if not self._deadline.has_passed:
+            return Idle(self._deadline.left())
         path = self._connection.path if self._connection else ""
         self.close()
         raise Unavailable(f"{self._call.name}: timed out waiting for an answer", subject=path, remedy="try again")

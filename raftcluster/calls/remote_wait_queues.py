@@ -25,6 +25,7 @@ class RemoteWaitQueues(WaitQueues):
     def __init__(self, client: NodeClient, machine: str) -> None:
         self._client = client
         self._machine = machine
+        self.postponements = client.postponements
         super().__init__(is_signalled=False)
 
     def _begin(self) -> None:

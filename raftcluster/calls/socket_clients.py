@@ -53,6 +53,7 @@ class LastingClient(StreamClient):
     def _on_fork(self) -> None:
         was_connected = bool(self._connections)
         self._connections = []
+        self.postponements.clear()
         self._after_fork(was_connected)
 
     def connection(self) -> NodeConnection:
@@ -67,7 +68,9 @@ class LastingClient(StreamClient):
 
     def _connect(self) -> NodeConnection:
         restart_seconds = limits.RESTART_SECONDS if self._patience is None else self._patience
-        return NodeConnection(self._socket_path, reconnects=True, restart_seconds=restart_seconds)
+        return NodeConnection(
+            self._socket_path, reconnects=True, restart_seconds=restart_seconds, postponements=self.postponements
+        )
 
     def release(self, connection: NodeConnection) -> None:
         """Keep the connection for the next call."""
@@ -115,17 +118,17 @@ class _LastingControlClient(LastingClient):
         if not os.path.lexists(path) and not path.endswith(".sock"):  # The node has not created its directory yet.
             path = os.path.join(path, CONTROL)
         # The control socket accepts few connections, and a program's threads must not take those of its operator.
-        return NodeConnection(choose_socket(path), reconnects=True, is_pooled=False)
+        return NodeConnection(choose_socket(path), reconnects=True, is_pooled=False, postponements=self.postponements)
 
 
 class ControlClient(StreamClient):
     """Makes calls on connections to the control socket that last only while they are in use, and never retries one."""
 
     def __init__(self, path: str | os.PathLike[str], timeout: float, on_fork: Callable[[bool], None]) -> None:
-        super().__init__(path, timeout)
+        self._lasting = _LastingControlClient(path, None, None, on_fork)
+        super().__init__(path, timeout, self._lasting.postponements)
         self.restart_seconds = limits.RESTART_SECONDS
         """How long a call waits for a service that restarts its node, even beyond its timeout."""
-        self._lasting = _LastingControlClient(path, None, None, on_fork)
         self._forget_connections()
         forks.on_fork(self, ControlClient._forget_connections)
 
@@ -153,11 +156,14 @@ class ControlClient(StreamClient):
         forks.notice()
         with self._lock:
             if len(self._own) < OWN_CONNECTIONS:
-                connection = NodeConnection(path, reconnects=False, restart_seconds=self.restart_seconds)
+                connection = NodeConnection(
+                    path, reconnects=False, restart_seconds=self.restart_seconds, postponements=self.postponements
+                )
                 self._own.add(connection)
                 return connection
             if (shared := self._shared.get(path)) is None:
-                self._shared[path] = shared = NodeConnection(path, reconnects=False, is_pooled=False)
+                shared = NodeConnection(path, reconnects=False, is_pooled=False, postponements=self.postponements)
+                self._shared[path] = shared
             return shared
 
     def release(self, connection: NodeConnection) -> None:

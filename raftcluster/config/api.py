@@ -70,6 +70,7 @@ from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, to_async
+from raftcluster.internal.waiting.deadlines import Deadline
 
 
 @plain_arguments()
@@ -251,7 +252,11 @@ class Config:
                 self._host, changes, self._typed.has_type, self._backend.is_member, max(end - time.monotonic(), 0.001)
             )
             self._typed.check(
-                changes, self._backend.read_values, partial(self._read_overrides, end), self._backend.is_member
+                changes,
+                self._backend.read_values,
+                partial(self._read_overrides, end),
+                self._backend.is_member,
+                self._load_deadline(),
             )
 
     def _read_overrides(self, end: float) -> list[str]:
@@ -369,8 +374,8 @@ class Config:
 
     aload = cast(AsyncLoad, to_async(load))
 
-    def _load_deadline(self) -> float:
-        return core_limits.CALL_SECONDS
+    def _load_deadline(self) -> Deadline:
+        return Deadline(core_limits.CALL_SECONDS)
 
     @offered(right="change", workers=True)
     def schemas(self, *, consistency: Consistency = "local") -> list[Schema]:

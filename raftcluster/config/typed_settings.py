@@ -44,6 +44,7 @@ from raftcluster.internal.retries.cluster_binding import ClusterBinding
 from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.waiting import steps
 from raftcluster.internal.waiting.cursors import FellBehind
+from raftcluster.internal.waiting.deadlines import Deadline
 from raftcluster.machine import ReadTables
 
 _REFERENCE: Final = "#/$defs/"
@@ -151,19 +152,20 @@ class TypedSettings:
         """Return True if this process has registered a type that has this key or override as a field."""
         return _split_key(key).prefix in self._registrations
 
-    def load(self, prefix: str, model: type | None, node: str | None, consistency: Consistency, deadline: float) -> Any:
+    def load(
+        self, prefix: str, model: type | None, node: str | None, consistency: Consistency, deadline: Deadline
+    ) -> Any:
         """Return the values below `prefix` as an instance of their type. See `Config.load`.
 
         If `model` has to be registered first, the registration and the read share `deadline`.
         """
-        end = time.monotonic() + deadline
         read = self._values
         if model is not None and prefix not in self._registrations:
             # Threads that get here together each register the type. That is idempotent, and a lock would make one
             # thread wait for another's deadline, and could stay locked in a forked child.
             with _as_refusal():
-                self._register_implicitly(prefix, model, 1, deadline)
-            read = partial(read, deadline=_seconds_left(end))
+                self._register_implicitly(prefix, model, 1, deadline.seconds)
+            read = partial(read, deadline=deadline.left())
         if prefix not in self._registrations:
             remedy = "pass the type to load, or register it first"
             raise Rejected(f"no type was registered for {prefix}", subject=prefix, remedy=remedy)
@@ -175,7 +177,7 @@ class TypedSettings:
                 remedy="use one class for a prefix, or call config.register to replace it",
             )
         with _as_refusal():
-            stored = self._where_registered(prefix, partial(read, prefix, node, consistency), end)
+            stored = self._where_registered(prefix, partial(read, prefix, node, consistency), deadline)
         try:
             settings = instance_of(registered, prefix, stored)
         except InvalidValue as error:
@@ -187,14 +189,14 @@ class TypedSettings:
             self._report(f"load {prefix} {node}", "")
         return settings
 
-    def _where_registered[T](self, prefix: str, read: Callable[[], T], end: float) -> T:
+    def _where_registered[T](self, prefix: str, read: Callable[[], T], deadline: Deadline) -> T:
         """Return the result of `read`. If the node has changed its cluster, first register the type in the new one."""
         while True:
             model, version, binding = self._registrations[prefix]
             with suppress(FellBehind), binding.active():
                 return read()
             with outside_once():  # A repetition of the enclosing block would not register again.
-                self._register_implicitly(prefix, model, version, _seconds_left(end))
+                self._register_implicitly(prefix, model, version, deadline.left())
 
     def _substitute(
         self, model: type, prefix: str, node: str | None, stored: Mapping[str, Value], problem: str
@@ -243,11 +245,12 @@ class TypedSettings:
         read: ReadValues,
         read_overrides: Callable[[], Sequence[str]],
         is_member: Callable[[str], bool],
+        deadline: Deadline,
     ) -> None:
         """Raise `InvalidValue` unless the types accept `changes`. Malformed changes are left to `Config.transact`.
 
         `read_overrides` waits until the node has caught up with the cluster, and returns the keys of all overrides.
-        `is_member` returns whether the node with a given name is a member.
+        `is_member` returns whether the node with a given name is a member. `deadline` is for registering a type again.
         """
         touched: dict[str, list[Sequence[Value]]] = {}
         for change in changes:
@@ -260,7 +263,7 @@ class TypedSettings:
             overrides = [_split_key(key) for key in read_overrides()]
             for prefix, changed in touched.items():
                 read_layers = partial(_read_layers, prefix, overrides, read)
-                before = self._where_registered(prefix, read_layers, time.monotonic() + CALL_SECONDS)
+                before = self._where_registered(prefix, read_layers, deadline)
                 _check_on_all_nodes(self._registrations[prefix].model, prefix, changed, before, is_member)
 
 
@@ -271,10 +274,6 @@ def _as_refusal() -> Iterator[None]:
         yield
     except InvalidValue as error:
         raise with_code(Refusal, error.code, error.message, subject=error.subject, remedy=error.remedy) from error
-
-
-def _seconds_left(end: float) -> float:
-    return max(end - time.monotonic(), 0.001)
 
 
 class _KeyParts(NamedTuple):

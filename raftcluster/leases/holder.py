@@ -46,6 +46,7 @@ from raftcluster.internal.timing.boot_clock import boot_seconds
 from raftcluster.internal.waiting.aio import Followers
 from raftcluster.internal.waiting.completions import Submit, complete
 from raftcluster.internal.waiting.cursors import FellBehind
+from raftcluster.internal.waiting.deadlines import Deadline
 from raftcluster.internal.waiting.flags import Flag
 from raftcluster.internal.waiting.wait_queues import Outlook, WaitQueues
 from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost, read_lease
@@ -93,6 +94,7 @@ class Lease:
     ) -> None:
         self._host = host
         self._wait_queues = wait_queues or WaitQueues(is_signalled=False)
+        self._complete = partial(complete, postponements=self._wait_queues.postponements)
         self._is_strict = strict
         # (name, acquirer) of each held lease. Shared by all leases of one node or worker.
         self._acquired = set() if acquired is None else acquired
@@ -111,6 +113,7 @@ class Lease:
         self._until = 0.0
         # When the current acquire request was first sent. A retry may receive the response to that first attempt.
         self._first_sent_at = 0.0
+        self._since_request = Deadline(0.0)
         # When the in-flight renewal was requested, or None if there is none.
         self._renewal_sent_at: float | None = None
         self._renew_at = 0.0
@@ -266,7 +269,7 @@ class Lease:
         with self._releasing() as was_held:
             try:
                 if was_held:
-                    return bool(await complete(self._sender(["release", self.name, self._token])))
+                    return bool(await self._complete(self._sender(["release", self.name, self._token])))
             finally:
                 await self._ajoin()
         return was_held
@@ -369,7 +372,13 @@ class Lease:
             return False
         is_held = False
         try:
-            is_held = self._start(self._first_sent_at, token)
+            sent_at = self._first_sent_at
+            if self._has_waited_for_step():
+                sent_at = self._clock()
+                self._propose(self._renewal(token))
+            is_held = self._start(sent_at, token)
+        except Rejected:  # The grant has expired before its renewal.
+            return False
         finally:
             if not is_held:
                 self._lose("its acquisition was interrupted", notify=False)
@@ -399,7 +408,7 @@ class Lease:
             return self._sender(["release", self.name, token])
 
         try:
-            grant = await complete(self._sender(self._request(is_retry)), give_back)
+            grant = await self._complete(self._sender(self._request(is_retry)), give_back)
         except Rejected as error:
             if error.code != LeaseHeld.code:
                 raise
@@ -407,11 +416,17 @@ class Lease:
         token, _ = grant
         is_held = False
         try:
-            is_held = self._start(self._first_sent_at, token)
+            sent_at = self._first_sent_at
+            if self._has_waited_for_step():
+                sent_at = self._clock()
+                await self._complete(self._sender(self._renewal(token)))
+            is_held = self._start(sent_at, token)
+        except Rejected:  # The grant has expired before its renewal.
+            return False
         finally:
             if not is_held:
                 with contextlib.suppress(RaftclusterError):  # The lease then expires after its TTL.
-                    await complete(give_back(grant))
+                    await self._complete(give_back(grant))
         return is_held
 
     def _request(self, is_retry: bool) -> Value:
@@ -421,7 +436,15 @@ class Lease:
         command = ["acquire", self.name, host.id, host.name, int(self._ttl * 1000), int(self._at_least * 1000)]
         if not is_retry:
             self._first_sent_at = self._clock()
+            self._since_request = Deadline(0.0, self._wait_queues.postponements)
         return command
+
+    def _has_waited_for_step(self) -> bool:
+        """Return True if the node has postponed the acquire request. The TTL must then be counted from a renewal."""
+        return self._since_request.extension() > 0
+
+    def _renewal(self, token: int) -> Value:
+        return ["renew", self.name, token, int(self._ttl * 1000)]
 
     def _sender(self, command: Value) -> Submit:
         """Return the function that sends a command under the next request id."""
@@ -503,7 +526,7 @@ class Lease:
     def _renew(self, now: float) -> None:
         self._renewal_sent_at = now
         self._renew_at = now + self._ttl  # Send no second request until this one is answered.
-        command = ["renew", self.name, self._token, int(self._ttl * 1000)]
+        command = self._renewal(self._token)
         left = max(0.05, self._until - now)
         on_renewed = partial(self._on_renewed, self._token)
         try:

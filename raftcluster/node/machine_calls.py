@@ -6,7 +6,6 @@ __lazy_modules__ = [
     "raftcluster.calls.remote_wait_queues",
 ]
 
-import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -28,6 +27,7 @@ from raftcluster.internal.host import BatchCompletion, Completion, Consistency
 from raftcluster.internal.plain_arguments import refuse_timedelta
 from raftcluster.internal.retries.request_ids import chosen_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
+from raftcluster.internal.waiting.deadlines import Deadline
 from raftcluster.internal.waiting.leaders import Leaders
 from raftcluster.internal.waiting.wait_queues import WaitQueues
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
@@ -326,7 +326,9 @@ class RemoteQueries(ApiPart):
         self, machine: str, read: Callable[[ReadTables, int], T], consistency: Consistency, deadline: float
     ) -> T:
         """Run a query. `deadline` covers all of its calls together."""
-        return run_blocking(_query(as_coroutine(self._client.call), machine, read, consistency, deadline))
+        check_deadline(deadline)
+        call = as_coroutine(self._client.call)
+        return run_blocking(_query(call, machine, read, consistency, self._client.deadline(deadline)))
 
     async def aquery[T](
         self, machine: str, read: Callable[[ReadTables, int], T], consistency: Consistency, deadline: float
@@ -339,7 +341,7 @@ class RemoteQueries(ApiPart):
 
         # All calls of the query share one slot, so that they do not spend its deadline queuing behind other reads.
         async with self._client.call_slots.take(is_local=consistency == "local", deadline=deadline) as left:
-            return await _query(call, machine, read, consistency, left)
+            return await _query(call, machine, read, consistency, self._client.deadline(left))
 
 
 async def _query[T](
@@ -347,15 +349,12 @@ async def _query[T](
     machine: str,
     read: Callable[[ReadTables, int], T],
     consistency: Consistency,
-    deadline: float,
+    deadline: Deadline,
 ) -> T:
     """Run a client's query, fetching its rows through `call`. `deadline` covers all of those calls together."""
     refuse_timedelta("consistency", consistency)
-    check_deadline(deadline)
-    end = time.monotonic() + deadline
 
     async def rows(reads: list[Read]) -> Value:
-        left = max(end - time.monotonic(), 0.001)
-        return await call("query", machine=machine, reads=reads, consistency=consistency, deadline=left)
+        return await call("query", machine=machine, reads=reads, consistency=consistency, deadline=deadline.left())
 
     return await run_query(read, rows)

@@ -56,7 +56,7 @@ class RemoteNotifications(ApiPart, Notifications):
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
         # Limits concurrent position commits, because the node rejects a client with too many calls in flight.
-        self._commits = CallSlots()
+        self._commits = CallSlots(postponements=client.postponements)
 
     def subscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1

@@ -17,6 +17,7 @@ from raftcluster.config.rules import InvalidValue
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.config.usable_values import Version, usable_values
 from raftcluster.errors import Refusal
+from raftcluster.internal.waiting.deadlines import Deadline
 from raftcluster.testing import Cluster
 from tests.support.local_node import LocalNode
 from tests.support.parts import backend_of
@@ -164,10 +165,10 @@ def test_only_the_first_load_registers_and_its_read_gets_the_rest_of_the_deadlin
         calls.append(("read", deadline))
         return {}
 
-    monkeypatch.setattr("raftcluster.config.typed_settings.time", SimpleNamespace(monotonic=lambda: clock[0]))
+    monkeypatch.setattr("raftcluster.internal.waiting.deadlines.time", SimpleNamespace(monotonic=lambda: clock[0]))
     settings = TypedSettings(register, read, list, str, print)
     for _ in range(2):
-        settings.load("limits", Limits, None, "local", 2.0)
+        settings.load("limits", Limits, None, "local", Deadline(2.0))
     assert calls == [("register", 2.0), ("read", 0.5), ("read", None)]
 
 
@@ -176,7 +177,7 @@ def test_registration_with_an_unknown_outcome_makes_load_unavailable() -> None:
         raise OutcomeUnknown("no answer")
 
     with pytest.raises(Unavailable, match="no answer"):
-        TypedSettings(register, lambda *_: {}, list, str, print).load("limits", Limits, None, "local", 2.0)
+        TypedSettings(register, lambda *_: {}, list, str, print).load("limits", Limits, None, "local", Deadline(2.0))
 
 
 class Holiday(msgspec.Struct):

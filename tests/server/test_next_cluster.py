@@ -11,6 +11,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Node, OutcomeUnknown, Rejected, Worker, WorkerServer
+from raftcluster.mail.greylist.lists.remote import RemoteFileStore
 from raftcluster.objects import Dict, FellBehind
 from raftcluster.server.call_server import CallServer
 from tests.support.helpers import eventually, free_ports
@@ -158,6 +159,22 @@ def test_callback_gets_the_next_clusters_values_at_the_same_revision(host, worke
     host.node.config.set("site/name", "new")
     host.serve()
     eventually(lambda: applied == [("old", 1), ("new", 1)])
+
+
+def test_import_of_a_list_starts_over_in_the_next_cluster(host, worker, tmp_path, monkeypatch):
+    file = tmp_path / "whitelist_clients"
+    file.write_text("192.0.2.7\n")
+    put_file = RemoteFileStore.put_file
+
+    def change_cluster_first(*arguments, **named):
+        monkeypatch.setattr(RemoteFileStore, "put_file", put_file)
+        host.change("init")
+        host.serve()
+        return put_file(*arguments, **named)
+
+    monkeypatch.setattr(RemoteFileStore, "put_file", change_cluster_first)
+    assert worker.greylist.lists.load(file)["added"] == 1
+    assert [each["name"] for each in host.node.greylist.lists.files()] == [file.name]
 
 
 def test_unanswered_change_is_not_repeated_in_the_next_cluster(host, worker, monkeypatch):

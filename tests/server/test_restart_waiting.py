@@ -1,6 +1,7 @@
 """Calls wait while a service restarts its node, however short their deadlines. tests/e2e has this with Postfix."""
 
 import asyncio
+import dataclasses
 import smtplib
 import socket
 import stat
@@ -15,6 +16,8 @@ from raftcluster import Client, Envelope, Mail, Service, ServiceProcess, Standal
 from raftcluster.consensus import snapshots
 from raftcluster.internal import limits
 from raftcluster.internal.system import hash_seed
+from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE
+from raftcluster.internal.waiting.steps import WRITES_AT_ONCE
 from raftcluster.lifecycle import keeping_data
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.membership.joining import address_trial
@@ -30,6 +33,11 @@ MAIL = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@e
 DEADLINE = 1.0
 OVERDUE_SECONDS = 2.5
 """Longer than `DEADLINE` and the grace period of an asyncio check."""
+
+
+@dataclasses.dataclass
+class Settings:
+    per_hour: int = 100
 
 
 @pytest.fixture
@@ -107,6 +115,58 @@ def test_workers_and_postfix_are_answered_by_the_next_node(joining):
         assert (results["client"], results["lmtp"], worker.config.get("a/b")) == (2, {}, 1)
         assert b"Greylisted" in results["policy"]
         assert len(client.quarantine.list().messages) == 2
+
+
+def test_calls_of_several_requests_have_a_fresh_deadline_after_the_step(joining, monkeypatch):
+    path, _, _, begin = joining
+    deadline = 3.0
+    monkeypatch.setattr(limits, "CALL_SECONDS", deadline)  # A lease takes no deadline.
+    envelope = Envelope("anna@example.net")
+    envelope.rcpt("ben@example.org")
+
+    async def crowd(call, count):
+        return set(await asyncio.gather(*(call() for _ in range(count + 1))))
+
+    def hold_lease(worker):
+        with worker.lease("blocking", seconds=deadline) as lease:
+            return lease.held
+
+    async def ahold_lease(worker):
+        async with worker.lease("awaited", seconds=deadline) as lease:
+            return lease.held
+
+    async def aload(worker):
+        return (await worker.config.aload("known")).per_hour
+
+    def read_twice(tables, now):
+        return tables.get("leases", b"a"), tables.get("leases", b"b")
+
+    message = b"Subject: a\r\n\r\n" + 300_000 * b"a\n"
+    calls = {
+        "load": lambda worker: worker.config.load("known").per_hour == 100,
+        "first load": lambda worker: worker.config.load("new", Settings).per_hour == 100,
+        "register": lambda worker: worker.config.register("other", Settings, deadline=deadline) == 1,
+        "typed set": lambda worker: worker.config.set("known/per_hour", 100, deadline=deadline),
+        "query": lambda worker: worker.query("lease", read_twice, deadline=deadline) == (None, None),
+        "hold": lambda worker: worker.quarantine.hold(envelope, message, deadline=deadline),
+        "lease": hold_lease,
+        "async lease": lambda worker: asyncio.run(ahold_lease(worker)),
+        "many loads": lambda worker: asyncio.run(crowd(partial(aload, worker), CALLS_AT_ONCE)) == {100},
+        "many reads": lambda worker: asyncio.run(crowd(partial(worker.config.aget, "unset"), CALLS_AT_ONCE)) == {None},
+        "many changes": lambda worker: asyncio.run(crowd(partial(worker.config.aset, "a/b", 1), WRITES_AT_ONCE)),
+    }
+    with ExitStack() as running, ThreadPoolExecutor(len(calls)) as pool:
+        # With one worker, the answer to any call would restart the deadlines of all.
+        workers = {name: running.enter_context(Worker(path, timeout=deadline)) for name in calls}
+        for worker in workers.values():
+            worker.config.register("known", Settings)
+        finish = begin()
+        futures = {name: pool.submit(call, workers[name]) for name, call in calls.items()}
+        wait(futures.values(), deadline + 1.5, "FIRST_COMPLETED")
+        assert not [name for name, future in futures.items() if future.done()]
+        finish()
+        outcomes = {name: future.exception() or bool(future.result()) for name, future in futures.items()}
+        assert outcomes == dict.fromkeys(calls, True)
 
 
 @pytest.mark.nightly

@@ -128,7 +128,7 @@ def test_worker_callback_can_write_to_the_mail_log(node, worker):
 @pytest.mark.parametrize("timeout", [None, 60])
 def test_worker_propagates_its_deadline_for_large_writes(server, monkeypatch, timeout):
     # The time that it takes to prepare a call is deducted from its deadline.
-    monkeypatch.setattr("raftcluster.calls.preparation.time", SimpleNamespace(monotonic=lambda: 0.0))
+    monkeypatch.setattr("raftcluster.internal.waiting.deadlines.time", SimpleNamespace(monotonic=lambda: 0.0))
     with Worker(server.path, timeout=timeout) as worker:
         calls = {}
         outgoing = worker._client.outgoing

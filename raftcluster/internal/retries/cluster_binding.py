@@ -8,9 +8,13 @@ under that binding. They are never sent to a node of another cluster, and raise 
 A node in this process never changes its cluster, so its calls ignore bindings.
 """
 
-from contextlib import AbstractContextManager
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
+from functools import wraps
 from typing import Final
+
+from raftcluster.internal.waiting.cursors import FellBehind
 
 current_binding: Final[ContextVar[ClusterBinding | None]] = ContextVar("raftcluster.cluster_binding", default=None)
 
@@ -27,6 +31,19 @@ class ClusterBinding:
     def active(self) -> AbstractContextManager[object]:
         """Bind the calls that the current thread or task starts in the `with` block."""
         return current_binding.set(self)
+
+
+def in_one_cluster[**P, T](work: Callable[P, T]) -> Callable[P, T]:
+    """Decorate a call whose later requests rely on its earlier ones. It starts over if the node changes its cluster."""
+
+    @wraps(work)
+    def repeated(*arguments: P.args, **named: P.kwargs) -> T:
+        while True:
+            with suppress(FellBehind), ClusterBinding().active():
+                return work(*arguments, **named)
+
+    repeated.__kwdefaults__ = work.__kwdefaults__
+    return repeated
 
 
 def is_other_cluster(first: str | None, second: str | None) -> bool:

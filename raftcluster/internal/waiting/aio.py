@@ -72,9 +72,11 @@ def to_async[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concat
             deadline = limits.CALL_SECONDS if has_deadline else math.inf
         kind = id(self), call, named.get("consistency", defaults.get("consistency")) == "local"
         left = deadline
+        # A part of a `Worker` or of a `Client` has a client, whose requests a node may postpone.
+        postponements = getattr(getattr(self, "_client", None), "postponements", None)
         with reporting_outcome(call_id):
             if steps is not None and are_small((*arguments, *named.values())):
-                slots = _write_slots.of_kind(kind)
+                slots = _write_slots.of_kind(kind, postponements)
                 left = await slots.acquire(deadline)
                 shorten_deadline(named, deadline, left)
                 try:
@@ -87,7 +89,9 @@ def to_async[S, **P, T](call: Callable[Concatenate[S, P], T]) -> Callable[Concat
                 else:
                     slots.release(None)
                     return result
-            return await in_thread_within(kind, left, partial(run, (self, *arguments), named, call_id, deadline))
+            return await in_thread_within(
+                kind, left, partial(run, (self, *arguments), named, call_id, deadline), postponements
+            )
 
     awaited.__name__ = f"a{call.__name__}"
     awaited.__doc__ = f"The asyncio version of `{call.__name__}`."

@@ -1,7 +1,8 @@
 """Limits the number of calls that one event loop has in flight, so that a flood of tasks does not overload the node.
 
 Time spent waiting for a slot counts against a call's deadline, except while earlier calls keep getting answers. Any
-number of calls therefore get through a healthy cluster, and each fails by its deadline on an unhealthy one.
+number of calls therefore get through a healthy cluster, and each fails by its deadline on an unhealthy one. Nor does
+the time count in which the earlier calls wait for a step of the node: see `deadlines`.
 """
 
 __lazy_modules__ = ["asyncio"]  # Blocking calls must not use it: a program that does not await never imports it.
@@ -17,6 +18,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from raftcluster.errors import OutcomeUnknown, TryAgain, Unavailable
+from raftcluster.internal.waiting.deadlines import NO_POSTPONEMENTS, Postponements
 
 CALLS_AT_ONCE: Final = 24
 """Maximum number of concurrent calls of each kind per event loop."""
@@ -43,8 +45,9 @@ class _Waiter:
 class SlotQueue:
     """A semaphore that limits concurrent calls of one kind. Only its event loop may use it."""
 
-    def __init__(self, slots: int) -> None:
+    def __init__(self, slots: int, postponements: Postponements) -> None:
         self._free = slots
+        self._postponements = postponements
         # Each future resolves to True when it gets a slot, or False when it times out.
         self._waiting: deque[asyncio.Future[bool]] = deque()
         # Monotonic time when a call last got an answer.
@@ -76,7 +79,8 @@ class SlotQueue:
             waiter.timer.cancel()
 
     def _seconds_left(self, waiter: _Waiter) -> float:
-        return max(waiter.began, self._answered) + waiter.deadline - time.monotonic()
+        end = self._postponements.end_of(max(waiter.began, self._answered), waiter.deadline)
+        return min(end - time.monotonic(), waiter.deadline)
 
     def _check_timeout(self, waiter: _Waiter) -> None:
         if (left := self._seconds_left(waiter)) > 0:
@@ -105,14 +109,16 @@ class SlotQueue:
 class CallSlots:
     """The `SlotQueue` for each event loop and kind of call. Calls of one kind never wait for those of another."""
 
-    def __init__(self, slots: int = CALLS_AT_ONCE) -> None:
+    def __init__(self, slots: int = CALLS_AT_ONCE, postponements: Postponements = NO_POSTPONEMENTS) -> None:
         self._slots = slots
+        self._postponements = postponements
         self._queues: WeakValueDictionary[object, SlotQueue] = WeakValueDictionary()
 
-    def of_kind(self, kind: Hashable) -> SlotQueue:
-        """Return the running loop's slots for this kind of call."""
+    def of_kind(self, kind: Hashable, postponements: Postponements | None = None) -> SlotQueue:
+        """Return the running loop's slots for this kind of call. `postponements` is for slots that clients share."""
         key = (asyncio.get_running_loop(), kind)
-        return self._queues.get(key) or self._queues.setdefault(key, SlotQueue(self._slots))
+        queue = self._queues.get(key)
+        return queue or self._queues.setdefault(key, SlotQueue(self._slots, postponements or self._postponements))
 
     @asynccontextmanager
     async def take(self, *, is_local: bool, deadline: float) -> AsyncIterator[float]:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from raftcluster.errors import Unavailable
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.call_slots import CallSlots
+from raftcluster.internal.waiting.deadlines import Postponements
 from raftcluster.internal.waiting.wakes import call_in_loop
 
 _Work = Callable[[], None]
@@ -42,13 +43,15 @@ async def in_thread[T](function: Callable[..., T], *arguments: Any) -> T:
     return await in_thread_within(function, math.inf, lambda left: function(*arguments))
 
 
-async def in_thread_within[T](kind: Hashable, deadline: float, call: Callable[[float], T]) -> T:
+async def in_thread_within[T](
+    kind: Hashable, deadline: float, call: Callable[[float], T], postponements: Postponements | None = None
+) -> T:
     """Wait for a slot among the calls of this `kind`, then run `call` on a thread with the seconds left of `deadline`.
 
     If the task is canceled, a call that has started keeps running, and keeps its slot until it finishes.
     """
     loop = asyncio.get_running_loop()
-    slots = _slots.of_kind(kind)
+    slots = _slots.of_kind(kind, postponements)
     left = await slots.acquire(deadline)
     context = contextvars.copy_context()
     outcome: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()

@@ -12,6 +12,7 @@ from typing import Any
 from raftcluster.errors import OutcomeUnknown, RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.machines.confinement import refuse_waiting
+from raftcluster.internal.waiting.deadlines import NO_POSTPONEMENTS, Deadline, Postponements
 from raftcluster.internal.waiting.wakes import call_in_loop
 
 Submit = Callable[[Callable[[Any, RaftclusterError | None], None]], object]
@@ -19,7 +20,11 @@ Submit = Callable[[Callable[[Any, RaftclusterError | None], None]], object]
 
 
 async def complete(
-    submit: Submit, undo: Callable[[Any], Submit] | None = None, *, deadline: float | None = None
+    submit: Submit,
+    undo: Callable[[Any], Submit] | None = None,
+    *,
+    deadline: float | None = None,
+    postponements: Postponements = NO_POSTPONEMENTS,
 ) -> Any:
     """Submit a command, and return its result or raise its error.
 
@@ -30,6 +35,7 @@ async def complete(
         submit: Submits the command.
         undo: Called after a cancellation with the result, unless that is None. Returns the command that releases it.
         deadline: The command's deadline, if it is not the default. The wait times out one second later.
+        postponements: Those of the client that submits the command.
     """
     refuse_waiting()
     loop = asyncio.get_running_loop()
@@ -40,9 +46,16 @@ async def complete(
         if not outcome.done():
             outcome.set_result((value, error))
 
+    def check_timeout() -> None:
+        nonlocal timer
+        if limit.has_passed:
+            resolve(None, OutcomeUnknown("the node did not answer in time", subject="node", remedy="try again"))
+        else:
+            timer = loop.call_later(limit.left(), check_timeout)
+
     submit(partial(call_in_loop, loop, resolve))
-    overdue = OutcomeUnknown("the node did not answer in time", subject="node", remedy="try again")
-    timer = loop.call_later((limits.CALL_SECONDS if deadline is None else deadline) + 1.0, resolve, None, overdue)
+    limit = Deadline((limits.CALL_SECONDS if deadline is None else deadline) + 1.0, postponements)
+    timer = loop.call_later(limit.seconds, check_timeout)
     try:
         value, error = await asyncio.shield(outcome)
     except asyncio.CancelledError:
@@ -50,7 +63,7 @@ async def complete(
         value, error = outcome.result() if outcome.done() else (None, None)
         if undo is not None and value is not None:
             with contextlib.suppress(RaftclusterError):  # Whatever cannot be released will expire.
-                await complete(undo(value), deadline=deadline)
+                await complete(undo(value), deadline=deadline, postponements=postponements)
         raise
     if error is not None:
         raise error

@@ -24,6 +24,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import RepeatedIds
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle
+from raftcluster.internal.waiting.deadlines import NO_POSTPONEMENTS
 from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, as_coroutine, run_blocking
 
 POLL_SECONDS: Final = 0.05
@@ -73,6 +74,9 @@ _Queue = OrderedDict[_Waiter[Any], None]
 
 class WaitQueues:
     """The wait queues for the resources of one state machine, in one node or worker. Thread-safe."""
+
+    postponements = NO_POSTPONEMENTS
+    """Those of the client through which the waiters make their attempts."""
 
     def __init__(self, *, is_signalled: bool = True) -> None:
         """Create an empty set of wait queues.

@@ -176,8 +176,8 @@ class WorkerChecker(Checker):
     def sliced(self, mails: list[Mail], deadline: float) -> SlicedList:
         check_deadline(deadline)
         connection = self._latest_connection = self._lasting.connection()
+        limit = self._lasting.deadline(deadline)
         end = time.monotonic() + deadline
-        extra_seconds = connection.restart_allowance()
 
         def validate(part: list[Mail], offset: int) -> None:
             _valid_columns(part, offset)
@@ -193,8 +193,7 @@ class WorkerChecker(Checker):
                     released = answered
                 sheet.put(indexes, answers)
 
-            seconds = min(deadline, end + extra_seconds() - time.monotonic())
-            outgoing = self._outgoing_list(_to_columns(sheet.mails), seconds)
+            outgoing = self._outgoing_list(_to_columns(sheet.mails), limit.left())
             connection.send_lists([(outgoing, partial(self._call_back_list, on_answers, connection, sheet.mails))])
 
         def skip(part: list[Mail]) -> list[Verdict]:
@@ -209,7 +208,7 @@ class WorkerChecker(Checker):
             skip,
             can_decide_locally=lambda: False,
             before_step=None,
-            extra_seconds=extra_seconds,
+            extra_seconds=limit.extension,
         )
         return SlicedList(mails, steps, decide_by=end, answer_by=end + GRACE_SECONDS, window=_LIST_WINDOW)
 

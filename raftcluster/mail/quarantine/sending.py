@@ -2,7 +2,6 @@
 
 import math
 import os
-import time
 from typing import Final
 
 from raftcluster.calls.node_client import NodeClient, wait_for_result
@@ -11,6 +10,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Refusal, Unavailable
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.waiting.deadlines import Deadline
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.messages import check_arguments, to_text
 
@@ -39,26 +39,25 @@ def send_to_hold(
 
     if len(message) <= PART_BYTES:
         return str(hold(message=bytes(message)))
-    if message_id := hold(upload=_upload(node, message, deadline), size=len(message)):
+    if message_id := hold(upload=_upload(node, message, node.deadline(deadline)), size=len(message)):
         return str(message_id)
     # The node has restarted, and may have held the message before. It then returns the same id.
-    end = time.monotonic() + deadline
+    limit = node.deadline(deadline)
     try:
         while not message_id:
-            message_id = hold(upload=_upload(node, message, end - time.monotonic()), size=len(message))
+            message_id = hold(upload=_upload(node, message, limit), size=len(message))
     except (Unavailable, Refusal) as error:
         raise OutcomeUnknown(error.message, subject=error.subject, remedy=error.remedy) from error
     return str(message_id)
 
 
-def _upload(node: NodeClient, message: bytes | bytearray, seconds: float) -> bytes:
+def _upload(node: NodeClient, message: bytes | bytearray, deadline: Deadline) -> bytes:
     """Send a message to the node in parts, and return the name of the upload."""
-    end = time.monotonic() + seconds
     name = os.urandom(16)
     offset = 0
     while offset < len(message):
-        if (left := end - time.monotonic()) <= 0:
+        if deadline.has_passed:
             raise Unavailable("timed out sending the message to the node", subject="deadline", remedy="try again")
         part = bytes(message[offset : offset + PART_BYTES])
-        offset = Preparation(node, left).read("quarantine.upload", name=name, offset=offset, part=part)
+        offset = Preparation(node, deadline.left()).read("quarantine.upload", name=name, offset=offset, part=part)
     return name

@@ -20,6 +20,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, read_limited
 from raftcluster.internal.incomplete import incomplete
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.retries.cluster_binding import in_one_cluster
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.text_files import to_text
 from raftcluster.internal.throttling.upload_pace import UploadPace
@@ -63,6 +64,7 @@ Lists = Any
 
 
 @draws_one_id
+@in_one_cluster
 def load(
     self: Lists,
     path: str | os.PathLike[str],
@@ -155,6 +157,7 @@ def load(
 
 
 @draws_one_id
+@in_one_cluster
 def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
     """Remove all entries of an imported file on all nodes.
 
