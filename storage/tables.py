@@ -369,7 +369,7 @@ class LmdbTableStore:
         """Wait for the next job and return it, doing any upkeep that falls due in the meantime."""
         while True:
             pause = self._do_upkeep() if self._has_upkeep else None
-            if not self._sweep_pace.is_late:
+            if not self._sweep_pace.is_late or self._closing.is_set():  # The backlog can wait for the next start.
                 with suppress(Empty):
                     return self._queue.get(timeout=pause)
 

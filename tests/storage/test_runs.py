@@ -381,6 +381,20 @@ def test_sorted_runs_survive_a_process_crash(checked: CheckedStore, tmp_path: Pa
     checked.check()
 
 
+def test_close_does_not_wait_for_the_merge_backlog(
+    checked: CheckedStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checked.burst(150)
+    with monkeypatch.context() as patch:
+        patch.setattr(sweep_pace.SweepPace, "is_late", True)  # The backlog never ends.
+        checked.burst(150, wait=False)
+        closing_store = threading.Thread(target=checked.store.close, kwargs={"sweep": False})
+        closing_store.start()
+        eventually(lambda: not closing_store.is_alive(), what="the closed store")
+    checked.store = LmdbTableStore(tmp_path, bounds=SMALL)
+    checked.check()
+
+
 def test_no_data_is_lost_if_merging_times_out_on_close(
     checked: CheckedStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
