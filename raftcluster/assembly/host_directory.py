@@ -74,8 +74,10 @@ class HostDirectory:
                 realm=host.realm,
                 firewall=host.firewall is not False,
             )
-        if has_left or state is HostState.REMOVED:
+        if state is HostState.REMOVED:
             self.go_on_alone()
+        elif has_left:
+            self.finish_leaving()
         node = leaving.read_node(self.path)
         self._check_own_cluster(host, node)
         if host.firewall is not None:
@@ -147,9 +149,14 @@ class HostDirectory:
     # ---- Leaving and joining
 
     def go_on_alone(self, reason: str = "it was removed from its cluster", author: str = "") -> None:
-        """Make the node a cluster of one, unless it already is, and close its port unless a host has to learn of it."""
+        """Make the node a cluster of one, unless it already is."""
         cluster = leaving.read_node(self.path)["cluster"]
         host_teardown.go_on_alone(self.path, self._application, cluster, reason, author)
+        self.finish_leaving()
+
+    def finish_leaving(self) -> None:
+        """Finish a leave that has been decided, and close the node's port unless a host has to learn of it."""
+        resume(self.path, self._application)
         if not self.may_be_asked_for_tombstone():
             self.set_port(is_open=False)
 

@@ -197,7 +197,9 @@ class Restarter:
             while not self._is_over():
                 if self._has_lost_cluster():
                     log.info("restarting as a cluster of one")
-                    self.restart(self.directory.go_on_alone)
+                    self.restart(
+                        self.directory.finish_leaving if self.node.is_leaving() else self.directory.go_on_alone
+                    )
                 elif time.monotonic() >= self._check_port_at:
                     self._close_unused_port()
                 else:

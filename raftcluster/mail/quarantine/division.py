@@ -22,7 +22,7 @@ import hashlib
 import os
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import batched, chain
@@ -173,7 +173,8 @@ class MessageDivision(Divisible):
     ) -> None:
         # Mail waits for this, so it decodes few records, and leaves the files to the next node.
         tables = tables_of(QuarantineMachine())
-        is_elsewhere = _kept_elsewhere(tables, view, node_id)
+        keepers = machine.read_keepers(tables)
+        is_elsewhere = _kept_elsewhere(tables, keepers, view, node_id)
         files: set[str] = set()
         with refusals(directory / self._folder), suppress(FileNotFoundError):
             files = set(os.listdir(directory / self._folder))
@@ -184,19 +185,21 @@ class MessageDivision(Divisible):
             or (message_id.hex() not in files and _needs_file(machine.decode_message(tables, message_id, state)))
         }
         releases = [key for key, _ in all_rows(tables, RELEASES) if key[:ID_BYTES] in dropped]
-        machine.end_division(tables, dropped, releases)
+        machine.end_division(tables, dropped, releases, keepers)
         if names := files.intersection(map(bytes.hex, dropped)):
             DataDirectory.look(directory).make_folder(parts := directory / MERGE / node_id)
             write_parts(parts, NAME, dropped_batches(names, time.time()))
 
 
-def _kept_elsewhere(tables: ReadTables, view: ClusterView, node_id: str) -> Callable[[bytes, bytes], bool]:
+def _kept_elsewhere(
+    tables: ReadTables, keepers: Mapping[bytes, str], view: ClusterView, node_id: str
+) -> Callable[[bytes, bytes], bool]:
     """Return a function that tells from a message's id and state whether the log proves that another host keeps it."""
     if view.destruction is not None:
         # The end of this node's log may be uncommitted. But a member reports only after its claims were committed.
         # One made in a receiver's name may not be, but that host has the file, and yields only to committed claims.
         others = set(view.destruction.recorded) - {node_id}
-        return lambda message_id, state: machine.read_keeper(tables, message_id) in others
+        return lambda message_id, state: keepers.get(message_id) in others
 
     pause = machine.read_hand_over(tables)
     is_removed = view.removing == node_id or node_id not in view.live()

@@ -48,7 +48,7 @@ This module is pure: it uses no clock and does no input or output.
 """
 
 import hmac
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from struct import Struct
 from typing import Final, Literal, NamedTuple
 
@@ -582,8 +582,20 @@ def read_keeper(tables: ReadTables, message_id: bytes) -> str:
     return (tables.get(STATE, _KEEPER + message_id) or b"").decode()
 
 
-def end_division(tables: Tables, dropped: Mapping[bytes, bytes], releases: Sequence[bytes]) -> None:
-    """Remove the messages that live on in another cluster, and the rows that say which host keeps which message.
+def read_keepers(tables: ReadTables) -> dict[bytes, str]:
+    """Return the result of `read_keeper` for each message that a node has claimed, by the message's id."""
+    keepers: dict[bytes, str] = {}
+    start = _KEEPER
+    while rows := tables.scan(STATE, start, _KEEPER + b"\xff" * (ID_BYTES + 1), limit=core_limits.SCAN_ROWS):
+        keepers.update((key.removeprefix(_KEEPER), node_id.decode()) for key, node_id in rows)
+        start = rows[-1][0] + b"\0"
+    return keepers
+
+
+def end_division(
+    tables: Tables, dropped: Mapping[bytes, bytes], releases: Sequence[bytes], claimed: Iterable[bytes]
+) -> None:
+    """Remove the messages that live on in another cluster, and the claims on the messages with the ids `claimed`.
 
     `dropped` has their rows in `states` by id, and `releases` their keys in that table. No audit entry is made, because
     it would say that they were dealt with.
@@ -601,9 +613,8 @@ def end_division(tables: Tables, dropped: Mapping[bytes, bytes], releases: Seque
         put_number(tables, _COUNT, count - len(dropped))
         put_number(tables, _BYTES, total)
     tables.delete(STATE, _HAND_OVER)
-    while rows := tables.scan(STATE, _KEEPER, _KEEPER + b"\xff" * (ID_BYTES + 1), limit=BATCH_MESSAGES):
-        for key, _ in rows:
-            tables.delete(STATE, key)
+    for message_id in claimed:
+        tables.delete(STATE, _KEEPER + message_id)
 
 
 def _put_hand_over(tables: Tables, pause: HandOver) -> None:
