@@ -1,14 +1,15 @@
 """The data that a host has brought from its former cluster, as long as it is not merged into its new cluster.
 
-    merge/FORMER-CLUSTER-ID/NUMBER-EXTENSION    a part: the SHA-256 digest of the rest, and a list of batches
-    merge/NODE-ID/NUMBER-EXTENSION              likewise, with the files to delete after the node has left a cluster
+    merge/FORMER-CLUSTER-ID/NUMBER-NAME    a part: the SHA-256 digest of the rest, and a list of batches
+    merge/NODE-ID/NUMBER-NAME              likewise, with the files to delete after the node has left a cluster
 
 A part is deleted once the cluster has committed its batches, so the folder is also the record of what is left to do.
-The parts of all extensions are numbered alike and merged in turns, so that a small table does not wait for a large one.
+NAME is that of the `Merging` which has written the part. The parts of all extensions are numbered alike and merged in
+turns, so that a small table does not wait for a large one.
 """
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -49,14 +50,18 @@ def _write_part(file: Path, part: Sequence[bytes]) -> None:
         replace_file(file, hashlib.sha256(content).digest() + content)
 
 
-def unmerged_parts(root: Path) -> list[Path]:
-    """Return the parts in the data directory `root`, in the order in which they are merged."""
-    return sorted(root.glob(f"{MERGE}/*/[0-9]*"))
+def unmerged_parts(root: Path, names: Container[str] | None = None) -> list[Path]:
+    """Return the parts in the data directory `root`, or those with these `names`, in the order of their merging."""
+    return sorted(each for each in root.glob(f"{MERGE}/*/[0-9]*") if names is None or _name_of(each) in names)
 
 
-def is_merging(root: Path) -> bool:
-    """Return True while the data directory `root` has parts. Until then, its files may still lack their records."""
-    return any(root.glob(f"{MERGE}/*/[0-9]*"))
+def is_merging(root: Path, name: str = "*") -> bool:
+    """Return True while the data directory `root` has parts, or such with this `name`."""
+    return any(root.glob(f"{MERGE}/*/[0-9]*-{name}"))
+
+
+def _name_of(part: Path) -> str:
+    return part.name.partition("-")[2]
 
 
 def read_part(file: Path) -> tuple[str, list[Value]]:
@@ -70,7 +75,7 @@ def read_part(file: Path) -> tuple[str, list[Value]]:
             subject=str(file),
             remedy=f"delete {file}; its data is also in the backup in the folder former/",
         )
-    return file.name.partition("-")[2], [unpack(each) for each in unpack(content)]
+    return _name_of(file), [unpack(each) for each in unpack(content)]
 
 
 def remove_part(file: Path) -> None:

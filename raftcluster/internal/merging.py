@@ -1,4 +1,4 @@
-"""The interface of an extension whose data a host brings along when it joins with `keep_data`."""
+"""The interface for the work and the records that a host brings along when it joins with `keep_data`."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
@@ -13,7 +13,10 @@ BATCH_BYTES: Final = 64 * limits.KIB
 
 
 class Merging(ABC):
-    """An extension that can merge the data of a host's former cluster into the host's new cluster."""
+    """An extension, or a part of the core, that can merge the data of a host's former cluster into its new one."""
+
+    name: str
+    """The name under which the batches are stored."""
 
     @abstractmethod
     def batches_to_merge(self, tables_of: Callable[[str], ReadTables], time: int, local: Any) -> Iterator[Value]:
@@ -24,12 +27,12 @@ class Merging(ABC):
         be deleted now.
         """
 
-    @abstractmethod
     def items_left_behind(self, tables_of: Callable[[str], ReadTables], time: int) -> Iterator[tuple[str, str, Value]]:
         """Yield the kind, name and content of everything that an operator has configured, and that is not merged.
 
         The operator is shown the kind and the name. The extension may or may not be open.
         """
+        return iter(())
 
     @abstractmethod
     def merge(self, batches: Sequence[Value]) -> None:
@@ -39,10 +42,11 @@ class Merging(ABC):
         """
 
 
-def all_rows(tables: ReadTables, table: str) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and values of a table, which is read page by page."""
-    start = b""
-    while rows := tables.scan(table, start, limit=limits.SCAN_ROWS):
+def all_rows(tables: ReadTables, table: str, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and values of a table, which is read page by page. A `prefix` must end with a zero byte."""
+    start = prefix
+    stop = prefix[:-1] + b"\1" if prefix else None
+    while rows := tables.scan(table, start, stop, limit=limits.SCAN_ROWS):
         yield from rows
         last_key, _ = rows[-1]
         start = last_key + b"\0"

@@ -1,4 +1,4 @@
-"""Lists the data that a host does not bring into another cluster: its settings, list entries and objects.
+"""Lists the data that a host does not bring into another cluster: its settings, list entries and unmerged objects.
 
 Each item has a digest of its content, without authors and times, by which two clusters are compared (see
 `membership.joining.comparison`). Values never leave this module, because they may be secret.
@@ -6,8 +6,8 @@ Each item has a digest of its content, without authors and times, by which two c
 
 import hashlib
 import secrets
-from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from collections.abc import Callable, Container, Iterable, Iterator
+from itertools import chain, islice
 from typing import Final
 
 from raftcluster.codec import Value, pack, unpack
@@ -15,12 +15,14 @@ from raftcluster.config import machine as config
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.all_rows import ALL_ROWS
 from raftcluster.internal.merging import Merging, all_rows
+from raftcluster.lifecycle.core_merging import merged_objects
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.membership.joining.comparison import Inventory
 from raftcluster.membership.state.tables import ClusterTables
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.row_format import HEAD, ROWS, VALUE_IN_ROW
+from raftcluster.objects.rows import table_prefix
 
 COMPARED_ROWS: Final = 10_000
 """Maximum number of rows that are read of one object. A larger object counts as different."""
@@ -55,18 +57,22 @@ def _items(
         if isinstance(each, Merging):
             yield from each.items_left_behind(tables_of, time)
     running = machines.schemas(ClusterTables(tables_of("cluster")).enabled())
+    merged = {each.name: each.merged_tables() for each in merged_objects(machines)}
     for machine in machines.versions:
         if machine.name in machines.embedded and running.get(machine.name) == machine.schema:
-            rows = list(islice(_row_digests(machine, tables_of(machine.name), time), COMPARED_ROWS + 1))
+            brought = [name for each in merged.get(machine.name, ()) for name in (each.stored.name, *each.dependents)]
+            rows = list(islice(_row_digests(machine, tables_of(machine.name), time, brought), COMPARED_ROWS + 1))
             if rows:
                 is_complete = len(rows) <= COMPARED_ROWS
                 yield _OBJECTS, machine.name, b"".join(rows) if is_complete else secrets.token_bytes(_DIGEST_BYTES)
 
 
-def _row_digests(machine: StateMachine, tables: ReadTables, time: int) -> Iterator[bytes]:
-    """Yield a digest for each row that the application has stored, and that has not expired."""
+def _row_digests(machine: StateMachine, tables: ReadTables, time: int, brought: Container[str]) -> Iterator[bytes]:
+    """Yield a digest for each unexpired row that the application has stored, except in the `brought` tables."""
     if isinstance(machine, Replicated):
-        for key, row in all_rows(tables, ROWS):
+        declared = sorted(each.name for each in machine._definition.tables.values())  # noqa: SLF001
+        prefixes = [table_prefix(name) for name in declared if name not in brought]
+        for key, row in chain.from_iterable(all_rows(tables, ROWS, prefix) for prefix in prefixes):
             expires, *_ = HEAD.unpack_from(row)
             if not 0 < expires <= time:
                 yield hashlib.sha256(pack([key, row[VALUE_IN_ROW]])).digest()

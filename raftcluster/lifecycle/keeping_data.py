@@ -17,6 +17,7 @@ __lazy_modules__ = [
     "raftcluster.lifecycle",
     "raftcluster.lifecycle.backup.file",
     "raftcluster.lifecycle.backup.recorded_files",
+    "raftcluster.lifecycle.core_merging",
     "raftcluster.lifecycle.inventory",
     "raftcluster.lifecycle.running_node",
     "raftcluster.membership.joining",
@@ -36,7 +37,7 @@ from typing import Any, BinaryIO, Final
 
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import BackupIncomplete, NotRunning, RaftclusterError, Rejected, StorageRefusal
-from raftcluster.extension import Extension, RecordedFiles
+from raftcluster.extension import RecordedFiles
 from raftcluster.internal.merging import Merging
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
@@ -45,6 +46,7 @@ from raftcluster.lifecycle import exchange
 from raftcluster.lifecycle.backup.file import BackupHeader, save_and_verify
 from raftcluster.lifecycle.backup.offline import StoppedNode
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
+from raftcluster.lifecycle.core_merging import core_mergings
 from raftcluster.lifecycle.inventory import RunningTables, read_inventory
 from raftcluster.lifecycle.program import Application
 from raftcluster.lifecycle.running_node import ask_running
@@ -273,7 +275,7 @@ def save_running(
     saved: Path,
     runtime: Runtime,
     local: LocalStore,
-    extensions: Iterable[Extension],
+    mergings: Iterable[object],
     backup: Callable[[], Iterator[bytes]],
     progress: Progress,
 ) -> None:
@@ -282,7 +284,7 @@ def save_running(
     runtime.propose("cluster", ["mark"])  # This waits for the commands that are under way.
     view = runtime.query("cluster", ClusterView.read)
     _check_alone(directory.path, directory.read_node(), view.live().values())
-    _save(directory, saved, backup(), extensions, partial(RunningTables, runtime), view.time, local, progress)
+    _save(directory, saved, backup(), mergings, partial(RunningTables, runtime), view.time, local, progress)
 
 
 def _save_stopped(
@@ -314,8 +316,9 @@ def _save_stopped(
         )
         kinds = [_StoredFiles(kind, directory.path) for each in chosen for kind in each.recorded_files]
         backup = pieces_with_files(header, snapshot, kinds, saved)
+        mergings = [*chosen, *core_mergings(machines)]
         with closing(LocalDatabase(directory.local)) as database:
-            _save(directory, saved, backup, chosen, tables_of, now, LocalStore(database), progress)
+            _save(directory, saved, backup, mergings, tables_of, now, LocalStore(database), progress)
         return inventory
 
 
@@ -323,7 +326,7 @@ def _save(
     directory: DataDirectory,
     saved: Path,
     backup: Iterator[bytes],
-    extensions: Iterable[Extension],
+    mergings: Iterable[object],
     tables_of: Callable[[str], ReadTables],
     now: int,
     local: LocalStore,
@@ -336,7 +339,7 @@ def _save(
         save_and_verify(saved / exchange.BACKUP, backup)
     except BackupIncomplete as error:
         progress(f"warning: {error.message}")
-    for each in extensions:
+    for each in mergings:
         if isinstance(each, Merging):
             write_parts(saved / MERGE, each.name, each.batches_to_merge(tables_of, now, local))
 

@@ -1,53 +1,65 @@
 """Merges the data that this host has brought along with `join --keep-data`. See `lifecycle.keeping_data`."""
 
+import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import OutcomeUnknown, Unavailable
-from raftcluster.extension import Extension
 from raftcluster.internal import failpoints
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.merging import Merging
 from raftcluster.internal.reporting.loggers import get_queued_logger
-from raftcluster.storage.unmerged import is_merging, read_part, remove_part, unmerged_parts
+from raftcluster.storage.unmerged import read_part, remove_part, unmerged_parts
 
 MERGE_SECONDS: Final = 5.0
 """How long `Node.open` waits for the merge. A large greylist takes longer, and must not keep the host from serving."""
 AWAITED_PARTS: Final = 4
 """The most parts for which mail waits after a join. They have about 30,000 triplets, and take under a second."""
 RETRY_SECONDS: Final = 0.1
+LONGEST_RETRY_SECONDS: Final = 5.0
+"""The pause grows with the wait, which may last until the cluster's other members are upgraded."""
 
 log = get_queued_logger("raftcluster.node")
 
 
 class Merger(Background):
-    """A thread that passes each unmerged part to its extension, and ends after the last one.
+    """A thread that passes each unmerged part of some kinds of data to its `Merging`, and ends after the last one.
 
-    It waits for a quorum. Any other failure raises the alarm of a failed thread, and is retried too.
+    It waits until the cluster can take the part. Any other failure raises the alarm of a failed thread, and is retried
+    too.
     """
 
-    def __init__(self, root: Path, extensions: Iterable[Extension]) -> None:
-        super().__init__("merger", is_needed=is_merging(root))
+    def __init__(self, root: Path, mergings: Iterable[object], thread: str = "merger") -> None:
         self._root = root
-        self._extensions = {each.name: each for each in extensions if isinstance(each, Merging)}
+        self._mergings = {each.name: each for each in mergings if isinstance(each, Merging)}
+        self._began = time.monotonic()
+        self._obstacle = ""
+        super().__init__(thread, is_needed=bool(unmerged_parts(root, self._mergings)))
 
     def wait_if_brief(self) -> None:
         """Wait for a small merge, so that the host's senders are not greylisted again."""
-        if len(unmerged_parts(self._root)) <= AWAITED_PARTS:
+        if len(unmerged_parts(self._root, self._mergings)) <= AWAITED_PARTS:
             self.join(MERGE_SECONDS)
 
     def _step(self) -> float | None:
-        for part in unmerged_parts(self._root):
+        for part in unmerged_parts(self._root, self._mergings):
             if self._closed.is_set():
                 return None
             name, batches = read_part(part)
             try:
-                self._extensions[name].merge(batches)
+                self._mergings[name].merge(batches)
             except (Unavailable, OutcomeUnknown) as error:
-                log.debug("merging %s is postponed: %s", part, error)
-                return RETRY_SECONDS
+                return self._postpone(name, error.message)
             failpoints.reach("merge.part")
             remove_part(part)
-        log.info("the data of this host's former cluster is merged")
+            self._began = time.monotonic()
+        log.info("the data of this host's former cluster is merged: %s", ", ".join(self._mergings))
         return None
+
+    def _postpone(self, name: str, obstacle: str) -> float:
+        waited = time.monotonic() - self._began
+        if waited > MERGE_SECONDS and obstacle != self._obstacle:
+            self._obstacle = obstacle
+            log.warning("the data that this host has brought for %s waits to be merged: %s", name, obstacle)
+        return min(max(RETRY_SECONDS, waited / 20), LONGEST_RETRY_SECONDS)

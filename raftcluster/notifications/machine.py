@@ -14,6 +14,8 @@ Commands
     ["advance", consumer, position]                          -> the stored position, which never moves backward
     ["seek", consumer, position]                             -> the stored position, which may move backward
     ["forget", consumer]                                     -> whether the consumer had a stored position
+    ["merge", item, number]                                  -> None
+              adds an item from a joining host's former cluster, unless the stream has `number` items like it
 
 Positions increase and are never reused. A non-empty key is open from publication until its notification is
 acknowledged, expires or is dropped. Publishing under an open key only increments `repeats`, and returns the existing
@@ -26,6 +28,8 @@ This module is pure: it uses no clock and does no input or output.
 """
 
 import math
+from collections import Counter
+from collections.abc import Iterator
 from struct import Struct
 from typing import Final, NamedTuple, get_args
 
@@ -35,7 +39,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.machines.confinement import has_safe_defaults
-from raftcluster.internal.machines.feature_gate import GatedMachine
+from raftcluster.internal.machines.feature_gate import STRICT_GUARANTEES, FeatureTable, GatedMachine
 from raftcluster.internal.machines.machine_parts import (
     NUMBER,
     STATE,
@@ -47,6 +51,7 @@ from raftcluster.internal.machines.machine_parts import (
     put_number,
     read_number,
 )
+from raftcluster.internal.merging import all_rows
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.notifications import limits
 from raftcluster.notifications.results import Notification, Severity
@@ -66,6 +71,8 @@ ITEMS: Final = "items"
 KEYS: Final = "keys"
 EXPIRIES: Final = "expiries"
 CURSORS: Final = "cursors"
+ALARM_KEYS: Final = "alarm/"
+"""The prefix of the keys under which the nodes publish their alarms."""
 SWEEP: Final = 100  # maximum items removed per tick
 SEVERITIES: Final[tuple[Severity, ...]] = get_args(Severity)
 
@@ -91,6 +98,7 @@ class NotificationsMachine(GatedMachine):
     schema = 1
     _has_methods = True
     tables = (ITEMS, KEYS, EXPIRIES, CURSORS, STATE)
+    features = FeatureTable({STRICT_GUARANTEES: ["notifications command merge"]})
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
         """Apply one of the commands listed in the module docstring."""
@@ -108,6 +116,10 @@ class NotificationsMachine(GatedMachine):
             case ["forget", consumer]:
                 check_consumer(consumer)
                 return _forget(tables, consumer.encode())
+            case ["merge", [severity, text, key, payload, node, int(since), int(until), int(repeats)], int(number)]:
+                check_publication(severity, text, key, payload, until - since, node)
+                item = Notification(0, severity, text, key, payload, node, since, until, repeats, None)
+                return _merge(tables, time, item, number)
             case _:
                 raise Rejected("malformed or unknown notification command", subject=NAME)
 
@@ -225,6 +237,33 @@ def read_dropped(tables: ReadTables) -> int:
     return read_number(tables, _DROPPED)
 
 
+def merge_commands(tables: ReadTables, time: int) -> Iterator[Value]:
+    """Yield the commands that add the notifications which still wait for someone to another cluster.
+
+    The alarms stay behind. They were about this cluster, so the other one would never end them.
+    """
+    alike: Counter[bytes] = Counter()
+    for _, row in all_rows(tables, ITEMS):
+        item = Notification(0, *codec.unpack(row))
+        alike[_identity(item)] += 1
+        if item.acknowledged is None and time < item.expires and not item.key.startswith(ALARM_KEYS):
+            yield ["merge", list(item[1:-1]), alike[_identity(item)]]
+
+
+def _identity(item: Notification) -> bytes:
+    """Return what a notification has in every cluster. Only those of the same millisecond can be alike."""
+    return codec.pack([item.severity, item.text, item.key, item.payload, item.node, item.time, item.expires])
+
+
+def _merge(tables: Tables, time: int, item: Notification, number: int) -> None:
+    if time >= item.expires:
+        return
+    rows = tables.scan(EXPIRIES, NUMBER.pack(item.expires), NUMBER.pack(item.expires + 1), NOTIFICATIONS)
+    known = (_item(tables, _EXPIRY.unpack(key)[1]) for key, _ in rows)
+    if sum(each is not None and _identity(each) == _identity(item) for each in known) < number:
+        _append(tables, item, takes_key=bool(item.key) and tables.get(KEYS, item.key.encode()) is None)
+
+
 def _publish(tables: Tables, item: Notification) -> list[Value]:
     key = item.key.encode()
     if key and (row := tables.get(KEYS, key)) is not None:
@@ -233,12 +272,16 @@ def _publish(tables: Tables, item: Notification) -> list[Value]:
         if known is not None and item.time < known.expires and not _escalates(item, known):
             _put(tables, known._replace(repeats=known.repeats + 1))
             return [position, False]
+    return [_append(tables, item, takes_key=bool(key)), True]
+
+
+def _append(tables: Tables, item: Notification, *, takes_key: bool) -> int:
     item = item._replace(position=read_last(tables) + 1)
     put_number(tables, _LAST, item.position)
     _put(tables, item)
     tables.put(EXPIRIES, _EXPIRY.pack(item.expires, item.position), b"")
-    if key:
-        tables.put(KEYS, key, NUMBER.pack(item.position))
+    if takes_key:
+        tables.put(KEYS, item.key.encode(), NUMBER.pack(item.position))
     count = read_number(tables, _COUNT) + 1
     put_number(tables, _COUNT, count)
     if count > NOTIFICATIONS:
@@ -246,7 +289,7 @@ def _publish(tables: Tables, item: Notification) -> list[Value]:
         (position,) = NUMBER.unpack(oldest)
         _remove(tables, position)
         put_number(tables, _DROPPED, position)
-    return [item.position, True]
+    return item.position
 
 
 def _escalates(item: Notification, known: Notification) -> bool:

@@ -31,6 +31,8 @@ The package is built on `StateMachine`. To find your way around, follow one call
 
 A `batch` holds many calls of one command. `batch_sender` sends them in parts, each as one `batch_command`.
 
+`merged_tables` brings rows along when their host joins another cluster, and `row_history` makes each change count once.
+
 `succession` rejects a new version of a class that would lose data, using `type_changes` and `defaults`. `upkeep` does a
 node's background work. `watch` provides the iterators over changes, which read from a `change_cursor`, and
 `async_methods` provides the asyncio method names. The ready-made objects are in `containers`, `queue` and `rate_limit`,
@@ -42,7 +44,7 @@ from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.objects.batch import CallBatch
 from raftcluster.objects.containers import Counter, Dict, Set
 from raftcluster.objects.encoding import StoredAs
-from raftcluster.objects.methods import BoundMethod, command, read
+from raftcluster.objects.methods import BoundMethod, command, merges, read
 from raftcluster.objects.naming import named
 from raftcluster.objects.queue import DeadLetter, Delivery, Queue, QueueFull
 from raftcluster.objects.random_numbers import Random
@@ -74,6 +76,7 @@ __all__ = [
     "Table",
     "Watch",
     "command",
+    "merges",
     "named",
     "read",
 ]

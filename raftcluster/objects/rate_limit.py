@@ -2,12 +2,13 @@
 
 import math
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults, has_strict_guarantees
-from raftcluster.objects.methods import command, read
+from raftcluster.objects.methods import command, merges, read
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
 
@@ -112,7 +113,7 @@ class RateLimit(Replicated):
             window = windows.setdefault(own, _Window())
             window.limit = stated
             window.buckets[expiry] = window.buckets.get(expiry, 0) + count
-            self._windows.set(key, _row_of(windows), expires=max(max(each.buckets) for each in windows.values()))
+            self.__store(key, windows)
         return left
 
     @read
@@ -137,19 +138,37 @@ class RateLimit(Replicated):
         first_windows = vars(self).setdefault("_RateLimit__first_windows", {})  # Each command gets a new `self`.
         return bool(first_windows.setdefault((key, limit), own) != own)
 
+    @merges(_windows)
+    def __merge(self, key: str, row: list[tuple[float, int]], known: list[tuple[float, int]] | None) -> None:
+        """Add the units that a joining host has taken in its former cluster."""
+        windows = self.__windows_of(key)
+        counted = _windows_in(known or (), self.now)
+        for seconds, theirs in _windows_in(row, self.now).items():
+            if added := Counter(theirs.buckets) - Counter(counted.get(seconds, _Window()).buckets):
+                window = windows.setdefault(seconds, _Window(theirs.limit))
+                window.buckets = dict(Counter(window.buckets) + added)
+        if windows:
+            self.__store(key, windows)
+
     def __windows_of(self, key: str) -> _Windows:
-        """Return the key's unexpired buckets. A window without any is omitted."""
-        now = self.now
-        windows: _Windows = {}
-        seconds, limit = _SHARED, 0
-        for expiry, count in self._windows.get(key, ()):
-            if expiry < 0:
-                seconds, limit = -expiry, count
-            elif expiry > now:
-                if seconds not in windows:
-                    windows[seconds] = _Window(limit)
-                windows[seconds].buckets[expiry] = count
-        return windows
+        return _windows_in(self._windows.get(key, ()), self.now)
+
+    def __store(self, key: str, windows: _Windows) -> None:
+        self._windows.set(key, _row_of(windows), expires=max(max(each.buckets) for each in windows.values()))
+
+
+def _windows_in(row: Iterable[tuple[float, int]], now: float) -> _Windows:
+    """Return the unexpired buckets of a row. A window without any is omitted."""
+    windows: _Windows = {}
+    seconds, limit = _SHARED, 0
+    for expiry, count in row:
+        if expiry < 0:
+            seconds, limit = -expiry, count
+        elif expiry > now:
+            if seconds not in windows:
+                windows[seconds] = _Window(limit)
+            windows[seconds].buckets[expiry] = count
+    return windows
 
 
 def _own_window(windows: _Windows, seconds: float) -> float:

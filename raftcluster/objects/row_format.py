@@ -11,6 +11,8 @@ All `Table`s of an object share four stored tables, in which each has a prefix: 
               ".defaults " + prefix + N  the `recorded_defaults` for the table's rows of version N
               ".deleted " + N + hash     how far version N has deleted a path of its `dropped_data`
               ".dropped " + N + hash     the same under the rules of release 3.0
+              ".history " + prefix + id  the `row_history` of a row that can be merged
+              ".seen " + table's name    how much of other clusters' changes such a table has had
               ".draws"                   the counter of `random_numbers`
 
 Times are milliseconds of cluster time. An expired row is hidden until a sweep removes it.

@@ -6,7 +6,12 @@ and refilled by the new cluster's genesis. All of this is written to the tables 
 index and in a new term, with this node as the only voter. The log is then reset to continue from there.
 """
 
-__lazy_modules__ = ["raftcluster.objects.queue"]
+__lazy_modules__ = [
+    "raftcluster.lifecycle.core_merging",
+    "raftcluster.objects.merged_tables",
+    "raftcluster.objects.queue",
+    "raftcluster.objects.row_format",
+]
 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -27,13 +32,16 @@ from raftcluster.internal.merging import all_rows
 from raftcluster.internal.timing.time_jumps import Rewindable, believed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
 from raftcluster.lifecycle import machine_record
+from raftcluster.lifecycle.core_merging import merged_objects
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator
 from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import FACTS, FORMER_PRODUCT, ClusterView
 from raftcluster.membership.teardown.division import Divisible, are_queues_elsewhere
+from raftcluster.objects.merged_tables import end_cluster
 from raftcluster.objects.queue import Queue, erase_items
+from raftcluster.objects.row_format import TABLES
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.storage.former_records import FORMER
 from raftcluster.storage.log import LogStore, segment_files
@@ -63,6 +71,7 @@ class StoppedNode(Closing):
     ) -> None:
         self._directory = directory
         self._queues = [each for each in machines.versions if isinstance(each, Queue)]
+        self._machines = machines
         self._perishables = machines.perishables
         self.examination = examination or examine(directory)
         if self.examination.has_lost_tables:
@@ -153,6 +162,21 @@ class StoppedNode(Closing):
                     each.rewind(lambda machine: overlay.view(machine.name, machine.tables), now)
             overlay.commit()
         self.applier.stamp = now
+
+    def mark_origins(self) -> None:
+        """Make `found_cluster` record that the rows which a join merges stem from the present cluster."""
+        view = self.view()
+        if view.info is None:
+            return
+        running = self._machines.schemas(view.enabled)
+        index, term = self.last
+        overlay = self.applier.overlay
+        overlay.begin()
+        for definition in (each for each in merged_objects(self._machines) if each.name in running):
+            tables = overlay.view(definition.name, TABLES)
+            for table in definition.for_tables(tables).merged_tables():
+                end_cluster(table, tables, self.applier.stamp, view.info.cluster_id, (term, index))
+        overlay.commit()
 
     def keep_share(self, divisibles: Iterable[Divisible], node_id: str) -> None:
         """Make `found_cluster` keep only this node's share of the `divisibles` and of the queued items."""

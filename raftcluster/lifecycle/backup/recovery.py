@@ -648,6 +648,7 @@ def _execute(
         else:  # The node had not caught up with its own admission.
             name, address, product = node["name"], tuple(node["advertise"]), node["product"]
         genesis = first_generation(keystore, generation, info, name, address, product)
+        state.mark_origins()
         if left:
             kinds = [kind for each in extensions for kind in each.recorded_files]
             state.keep_share([kind for kind in kinds if isinstance(kind, Divisible)], me)

@@ -196,6 +196,7 @@ def restore(
                 state.set_time(wall, chosen)
             elif state.doubts_clock(wall) or summary.cluster_time_ms > wall + LARGE_JUMP_MS:
                 progress(_describe_age(wall - summary.cluster_time_ms, directory.path))
+            state.mark_origins()
             state.found_cluster(genesis, origin, node_id, revision)
             state.reset_log()
             index = state.last[0] + 1

@@ -11,6 +11,7 @@ from raftcluster.internal.utf8 import truncate
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications
+from raftcluster.notifications.machine import ALARM_KEYS
 from raftcluster.notifications.results import Severity
 
 ALARM_COMMAND_SECONDS: Final = 30.0
@@ -63,7 +64,8 @@ def publish(notifications: Notifications, change: AlarmChange) -> None:
     """
     alarm = change.alarm
     # The key must leave room for a slash, and for a number of up to 20 digits.
-    prefix = truncate(f"alarm/{alarm.code}/{alarm.subject}", notifications_limits.NOTIFICATION_KEY_BYTES - 21) + "/"
+    room = notifications_limits.NOTIFICATION_KEY_BYTES - 21
+    prefix = truncate(f"{ALARM_KEYS}{alarm.code}/{alarm.subject}", room) + "/"
     key = f"{prefix}{change.number}"
     published = notifications.list(acknowledged=True, consistency="linearizable")
     known = [each for each in published if each.key.startswith(prefix)]

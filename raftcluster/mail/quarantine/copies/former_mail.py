@@ -111,7 +111,7 @@ class FormerMail(Background):
         return {"quarantine-former": text} if text else {}
 
     def _step(self) -> float:
-        if time.monotonic() >= self._next_comparison and not is_merging(self._context.directory):
+        if time.monotonic() >= self._next_comparison and not is_merging(self._context.directory, NAME):
             self._try_to_set_aside()
         self._has_files = _has_files(self._folder)
         return LOOK_SECONDS

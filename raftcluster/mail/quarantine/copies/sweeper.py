@@ -134,7 +134,7 @@ class Sweeper:
 
         `unrecorded` must list all files without a record. Raises the same errors as `delete_gone`.
         """
-        if is_merging(self._store.folder.parent):  # The mail that this host has brought still awaits its records.
+        if is_merging(self._store.folder.parent, NAME):  # The mail that this host has brought awaits its records.
             return
         now = time.monotonic()
         with self._lock:
