@@ -62,7 +62,7 @@ class ClusterHost(ApiPart):
     def join(self, invitation: str, *, dry_run: bool = False, reason: str = "") -> "Joined":
         """Move this standalone host into the cluster of an invitation, with its greylist and its held mail.
 
-        The cluster's settings, lists and objects replace the host's, which remain in a backup. If the join fails, the
+        The cluster's configuration replaces the host's, which remains in a backup. If the join fails, the
         host goes on alone.
 
         Args:

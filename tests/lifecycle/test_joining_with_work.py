@@ -13,7 +13,7 @@ from raftcluster.objects import Dict, Queue, RateLimit, Replicated, Table, comma
 from raftcluster.storage.unmerged import is_merging
 from tests.support.features import enabled_features, older_version
 from tests.support.helpers import eventually
-from tests.support.quarantine_nodes import HOLDING, address, hold, message
+from tests.support.quarantine_nodes import HOLDING, address, file_of, hold, message
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
@@ -163,6 +163,15 @@ def test_part_that_is_merged_again_counts_once(cluster, host):
         assert_has_work(cluster, ["job"], 10)
 
 
+@pytest.fixture
+def second_voter(tmp_path, cluster):
+    join(cluster, standalone(tmp_path, "mx3"))
+    with start(tmp_path / "mx3"):
+        eventually(lambda: cluster.members.get("mx3").role == "voter")
+        yield
+
+
+@pytest.mark.usefixtures("second_voter")
 def test_host_that_returns_brings_only_what_is_new(cluster, host):
     join(cluster, host)
     with start(host) as node:
@@ -212,7 +221,7 @@ def test_work_waits_for_the_upgrade_of_the_cluster_and_mail_does_not(tmp_path, h
         join(old, host)
         node = start(host)
         eventually(lambda: not is_merging(host, "quarantine"))
-        assert old.quarantine.get(held, consistency="linearizable")
+        eventually(file_of(old, held).exists)
         assert STRICT_GUARANTEES not in enabled_features(old)
         assert (len(Jobs(old)), texts(old)) == (0, [])
     with node, start(tmp_path / "mx1") as upgraded:
