@@ -60,10 +60,10 @@ class ClusterHost(ApiPart):
     ainvite = to_async(invite)
 
     def join(self, invitation: str, *, dry_run: bool = False, reason: str = "") -> "Joined":
-        """Move this standalone host into the cluster of an invitation, with its greylist and its held mail.
+        """Move this standalone host into the cluster of an invitation, with its work and its records.
 
-        The cluster's configuration replaces the host's, which remains in a backup. If the join fails, the
-        host goes on alone.
+        The cluster's configuration replaces the host's, which remains in a backup. If the join fails, the host goes
+        on alone.
 
         Args:
             invitation: The result of `invite` on a member.

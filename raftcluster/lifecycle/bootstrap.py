@@ -163,8 +163,8 @@ def join(
         machines, extensions, features: The values that the application will pass to `Node.open`. The cluster admits the
             node only if they are compatible with those of its members.
         arbiter: If true, the node is an arbiter. It votes and stores everything, but hands leadership to other members.
-        keep_data: If true, `path` may have a stopped cluster of one. Its greylist records and its held mail are merged
-            into the cluster when the node starts. Its settings, lists and objects remain only in a backup.
+        keep_data: If true, `path` may have a stopped cluster of one. Its work and its records, such as held mail and
+            queued jobs, are merged into the cluster when the node starts. Its configuration remains only in a backup.
         dry_run: If true, only find out what the cluster would replace, and return that as `replaced`, with an empty
             `node_id`. Nothing changes, and the token stays usable. This needs `keep_data`. The cluster of one may be
             running, if it has a control socket, as a `Service` does.

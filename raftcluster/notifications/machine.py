@@ -67,6 +67,7 @@ NOTIFICATION_CONSUMERS: Final = 1_000
 
 
 NAME: Final = "notifications"
+FEATURES: Final = FeatureTable({STRICT_GUARANTEES: ["notifications command merge"]})
 ITEMS: Final = "items"
 KEYS: Final = "keys"
 EXPIRIES: Final = "expiries"
@@ -98,7 +99,7 @@ class NotificationsMachine(GatedMachine):
     schema = 1
     _has_methods = True
     tables = (ITEMS, KEYS, EXPIRIES, CURSORS, STATE)
-    features = FeatureTable({STRICT_GUARANTEES: ["notifications command merge"]})
+    features = FEATURES
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
         """Apply one of the commands listed in the module docstring."""

@@ -46,7 +46,7 @@ MODULES = {
     "TickHost TrailStep",
     "raftcluster.objects": "AsyncWatch BoundMethod BoundTable CallBatch Change Counter DeadLetter Delivery Dict "
     "FellBehind NoSuchKey Queue QueueFull Random RateExceeded RateLimit Replicated Set StoredAs Table Watch "
-    "command named read",
+    "command merges named read",
     "raftcluster.pytest_plugin": "raft_cluster",
     "raftcluster.status": "AlarmRow AlternativeRow CommandRow ConditionCode ConditionRow LossRow MemberRow NextStep "
     "OverviewRow QuarantineStatus Rates StepAction WaitingRow",

@@ -9,9 +9,10 @@ from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.features import FEATURES as GREYLIST_FEATURES
 from raftcluster.mail.quarantine.features import FEATURES as QUARANTINE_FEATURES
 from raftcluster.node.node import CORE_TRAILS
+from raftcluster.notifications.machine import FEATURES as NOTIFICATIONS_FEATURES
 from raftcluster.server.core_calls import CORE_TABLES
 
-FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
+FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, NOTIFICATIONS_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
 ADDITIONS = {
     feature: [addition for each in FEATURE_TABLES for addition in each.additions.get(feature, ())]
     for table in FEATURE_TABLES

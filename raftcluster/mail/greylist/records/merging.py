@@ -26,7 +26,7 @@ from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord
 from raftcluster.mail.greylist.machine.machine import NAME, read_former_widths, read_record, read_settings
 from raftcluster.mail.greylist.machine.record import RECORDS, Record
 from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
-from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
+from raftcluster.mail.greylist.machine.settings import UNLISTED, Settings, SettingsRevision
 from raftcluster.mail.greylist.machine.tombstones import (
     FORGOTTEN,
     ActiveTombstones,
@@ -79,7 +79,7 @@ def configured_items(greylist: ReadTables, lists: ReadTables, time: int) -> Iter
     current = read_settings(greylist)
     defaults = Settings()
     for name, value in current.changes.items():
-        if getattr(current.settings, name, None) != getattr(defaults, name, None):
+        if name not in UNLISTED and getattr(current.settings, name, None) != getattr(defaults, name, None):
             yield "greylist settings", name, value
     after = b""
     while True:
