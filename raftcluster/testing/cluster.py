@@ -5,7 +5,7 @@ import os
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -18,7 +18,16 @@ from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.assembly.operations import join
 from raftcluster.calls.socket_path import CONTROL
 from raftcluster.consensus.ports import Timing
-from raftcluster.errors import DataVersion, Excluded, OutcomeUnknown, Refusal, Rejected, Removed, Unavailable
+from raftcluster.errors import (
+    DataVersion,
+    Excluded,
+    OutcomeUnknown,
+    RaftclusterError,
+    Refusal,
+    Rejected,
+    Removed,
+    Unavailable,
+)
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal import limits
@@ -31,11 +40,13 @@ from raftcluster.lifecycle.app import app_arguments
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import creation
+from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.migration import Migration
 from raftcluster.node.surroundings import REAL_HOST, Surroundings
 from raftcluster.objects import Replicated
 from raftcluster.server.control_server import ControlServer
 from raftcluster.server.worker_server import WorkerServer
+from raftcluster.storage.directory import archive
 from raftcluster.testing.agreement import ReplicasDiffer, differences, exclusions
 from raftcluster.testing.node import ControlledNode, ControlledService, RecordedMachineSet, sign_in_process
 from raftcluster.testing.recording import NodeRecorder
@@ -52,7 +63,6 @@ TESTING_SECONDS: Final = 60.0
 Machine = StateMachine | Migration | Callable[[], StateMachine | Migration]
 
 LOOPBACK: Final = "127.0.0.1"
-NAME: Final = "test"
 REALM: Final = "standalone"
 POLL_SECONDS: Final = 0.01
 JOINERS: Final = limits.JOIN_STREAMS - 1
@@ -84,6 +94,7 @@ class Cluster:
         *state_machines: Machine,
         app: str | None = None,
         standalone: bool = False,
+        name: str = "test",
         directory: str | os.PathLike[str] | None = None,
         product: str = PRODUCT,
         mail: bool = True,
@@ -99,7 +110,8 @@ class Cluster:
                 node starts, whereas an instance is shared by all nodes.
             app: The application as "MODULE:NAME", as for `Node.open`.
             standalone: Form no cluster, but run each node as a service with `standalone` would, so that the test can
-                take the steps of `client(n).cluster`. Each cluster is then named `test`, and nothing is replayed.
+                take the steps of `client(n).cluster`. Nothing is then replayed.
+            name: The name of the cluster, or of each standalone host's.
             directory: The directory for the nodes' data, which is kept afterward. By default, a temporary one is used.
             product: The product's name and version, as for `Node.open`.
             mail: False for a cluster without mail, as for `init`.
@@ -121,17 +133,14 @@ class Cluster:
         self._first_observer = size
         size += observers
         _check_extensions(settings.get("extensions", ()))
-        if app is not None:
-            named = app_arguments(app)
-            state_machines = (*_factories(app, "machines"), *state_machines)
-            settings["extensions"] = [*_factories(app, "extensions"), *settings.get("extensions", ())]
-            settings.setdefault("features", named.get("features"))
-            product = named.get("product", product) if product == PRODUCT else product
+        given: dict[str, Any] = {**settings, **({} if product == PRODUCT else {"product": product})}
+        machines, given = _application(app, state_machines, given)
+        self._name = name
         self._has_mail = mail
         self._is_standalone = standalone
         self._replay = ClusterReplay() if replay and not standalone else None  # It follows a single log.
-        self._machines: list[Sequence[Machine]] = [(*state_machines, *settings.pop("machines", ()))] * size
-        self._settings: dict[str, Any] = {**SETTINGS, **settings, "product": product}
+        self._machines: list[Sequence[Machine]] = [machines] * size
+        self._settings: dict[str, Any] = {**SETTINGS, "product": PRODUCT, **given}
         self._own_settings: dict[int, dict[str, Any]] = {}
         self._nodes: dict[int, ControlledNode] = {}
         # Node numbers by node id.
@@ -228,7 +237,7 @@ class Cluster:
         self._end(number, ControlledNode.kill)
         self._wait_for_majority()
 
-    def start(self, number: int, *state_machines: Machine, **settings: Any) -> Node:
+    def start(self, number: int, *state_machines: Machine, app: str | None = None, **settings: Any) -> Node:
         """Start a node that was stopped or killed.
 
         Errors from `Node.open` propagate. The node then stays stopped, and keeps its previous state machines and
@@ -237,6 +246,7 @@ class Cluster:
         Args:
             number: The number of the node.
             *state_machines: If given, these replace the node's state machines for this and later starts.
+            app: If given, this application replaces the node's for this and later starts, as in an upgrade.
             **settings: Keyword arguments for `Node.open`, which override the node's own for this and later starts.
 
         Returns:
@@ -247,7 +257,9 @@ class Cluster:
         """
         if self._known(number) in self._nodes:
             raise Rejected(f"node {number} is running", subject=f"mx{number}", remedy=f"call stop({number}) first")
-        machines = (*state_machines, *settings.pop("machines", ())) or self._machines[number]
+        machines, settings = _application(app, state_machines, settings)
+        if app is None:
+            machines = machines or self._machines[number]
         self._open(number, machines=_instances(machines), **settings)
         try:
             self._wait_for_majority()
@@ -410,7 +422,7 @@ class Cluster:
             address,
             address,
             product,
-            cluster=NAME,
+            cluster=self._name,
             mail=self._has_mail,
             realm=REALM,
             sign=sign,
@@ -477,7 +489,9 @@ class Cluster:
         service = ControlledService(
             self.path(number),
             partial(self._open_node, number, **settings),
-            standalone=Standalone(cluster=NAME, node=f"mx{number}", listen=address, mail=self._has_mail, realm=REALM),
+            standalone=Standalone(
+                cluster=self._name, node=f"mx{number}", listen=address, mail=self._has_mail, realm=REALM
+            ),
             workers=self._socket(number),
             **settings,
         )
@@ -608,7 +622,20 @@ class Cluster:
         return (leaders,)
 
     def _are_hosts_settled(self) -> bool:
-        return not any(each.is_changing for each in self._services.values())
+        return not any(each.is_changing or self._will_learn_of_end(number) for number, each in self._services.items())
+
+    def _will_learn_of_end(self, number: int) -> bool:
+        """Return whether a host has missed the end of its cluster, and can reach another one that will tell it."""
+        healthy = self._healthy()
+        if (node := healthy.get(number)) is None:
+            return False
+        try:
+            voters = node.position().voters
+        except RaftclusterError:  # It has just stopped, and the next poll shows why.
+            return True
+        peers = {self._numbers[each] for each in voters if self._can_reach(number, each)}
+        archives = [Archive(archive(self.path(each))) for each in peers.intersection(healthy) - {number}]
+        return any(each.find(node.cluster_id) for each in archives)
 
     def _is_majority(self, nodes: Sequence[ControlledNode]) -> bool:
         """Return whether `nodes` include a majority of the voters.
@@ -633,6 +660,22 @@ def _check_extensions(extensions: object) -> None:
                 subject="extensions",
                 remedy=f"give the class, or a function that creates one: extensions=[{kind}]",
             )
+
+
+def _application(
+    app: str | None, state_machines: Sequence[Machine], settings: Mapping[str, Any]
+) -> tuple[Sequence[Machine], dict[str, Any]]:
+    """Return all state machines, and the other arguments of `Node.open`, including those that `app` names."""
+    settings = dict(settings)
+    machines = (*state_machines, *settings.pop("machines", ()))
+    if app is None:
+        return machines, settings
+    named = app_arguments(app)
+    settings["extensions"] = [*_factories(app, "extensions"), *settings.get("extensions", ())]
+    settings.setdefault("features", named.get("features"))
+    if "product" in named:
+        settings.setdefault("product", named["product"])
+    return (*_factories(app, "machines"), *machines), settings
 
 
 def _factories(app: str, key: str) -> list[Callable[[], Any]]:
