@@ -32,7 +32,7 @@ from raftcluster.config.machine import (
     read_schemas,
 )
 from raftcluster.config.reconciler import Apply, ConfigCallback
-from raftcluster.config.registration import unregister_schema, version_of
+from raftcluster.config.registration import check_former_rules, unregister_schema, version_of
 from raftcluster.config.results import ApplyReport, ConfigVersion, Difference, Proof, Schema
 from raftcluster.config.rules import (
     NODES,
@@ -206,6 +206,7 @@ class Config:
         Raises:
             RevisionMismatch: A condition does not hold.
             InvalidValue: A registered type does not accept a value.
+            TryAgain: A member still runs a release of the product whose type does not (code `not-enabled`).
             ValueTooLarge: The values are too large.
         """
         check_deadline(deadline or 0)
@@ -258,6 +259,9 @@ class Config:
                 self._backend.is_member,
                 self._load_deadline(),
             )
+            for change, schema in zip(changes, schemas, strict=True):
+                if schema is not None and change[0] == "set":
+                    check_former_rules(schema, str(change[1]), change[2], self._backend.products)
 
     def _read_overrides(self, end: float) -> list[str]:
         self._host.query(NAME, lambda tables, _: None, consistency="linearizable", deadline=_time_left(end))
@@ -344,14 +348,26 @@ class Config:
 
     @overload
     def load[Model](
-        self, prefix: str, model: type[Model], *, node: str | None = None, consistency: Consistency = "local"
+        self,
+        prefix: str,
+        model: type[Model],
+        *,
+        version: int = 1,
+        node: str | None = None,
+        consistency: Consistency = "local",
     ) -> Model: ...
     @overload
     def load(
         self, prefix: str, model: None = None, *, node: str | None = None, consistency: Consistency = "local"
     ) -> Any: ...
     def load(
-        self, prefix: str, model: type | None = None, *, node: str | None = None, consistency: Consistency = "local"
+        self,
+        prefix: str,
+        model: type | None = None,
+        *,
+        version: int = 1,
+        node: str | None = None,
+        consistency: Consistency = "local",
     ) -> Any:
         """Return the values below `prefix` as an instance of their type. A field whose key is not set has its default.
 
@@ -359,18 +375,18 @@ class Config:
 
         Args:
             prefix: The part of the keys before their last `/`.
-            model: A type as for `register`. If this process has no type for `prefix` yet, `model` is
-                registered as version 1. To give it a higher version, call `register` first. Without `model`, the type
-                is the one that this process has registered.
+            model: A type as for `register`. If this process has no type for `prefix` yet, `model` is registered.
+                Without `model`, the type is the one that this process has registered.
+            version: The version under which `model` is registered.
             node: The name of the node whose values are returned. The default is this node.
             consistency: How fresh the values must be.
 
         Raises:
             Rejected: This process has registered another type for `prefix`, or has none and `model` is not given.
-            Refusal: The type accepts no kept revision of the values, or the cluster has another type as version 1.
+            Refusal: The type accepts no kept revision of the values, or the cluster has another type as `version`.
             Unavailable: The type is new to the cluster, and there is no quorum to register it.
         """
-        return self._typed.load(prefix, model, node, consistency, self._load_deadline())
+        return self._typed.load(prefix, model, version, node, consistency, self._load_deadline())
 
     aload = cast(AsyncLoad, to_async(load))
 

@@ -22,7 +22,7 @@ from raftcluster.config.machine import (
 )
 from raftcluster.config.prefix_copy import CopyPosition, Update, read_update
 from raftcluster.config.reconciler import REPORT_SECONDS, ConfigReconciler, report
-from raftcluster.config.registration import register_schema
+from raftcluster.config.registration import Products, register_schema
 from raftcluster.config.results import ConfigVersion, Difference
 from raftcluster.config.rules import (
     KeyFilter,
@@ -60,6 +60,7 @@ class ConfigBackend:
         peers: Peers,
         *,
         has_mail: bool,
+        products: Products = dict,
     ) -> None:
         """Build the configuration of one node.
 
@@ -69,6 +70,7 @@ class ConfigBackend:
         self.host = host
         self.members = members
         self.peers = peers
+        self.products = products
         self._has_mail = has_mail
         self.history_of = partial(history.History, host)
         self.read_values = partial(read_values, host)
@@ -91,7 +93,7 @@ class ConfigBackend:
 
     def register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
         """Register the schema of the settings below `prefix`. See `registration`."""
-        return register_schema(self.host, prefix, document, version, deadline)
+        return register_schema(self.host, self.products, prefix, document, version, deadline)
 
     def read_effective(self, key: str, node: str | None, consistency: Consistency) -> PackedVersion | None:
         """Return the result of `Config.effective`, still packed."""

@@ -3,6 +3,9 @@
 The state machine compares documents literally, and requires a field for every key that is set. Before proposing a
 schema, the node therefore decides whether it is really new. If the new type drops a field whose key is still set, the
 node copies that field from the previous schema.
+
+If the new type changes a field while members run other releases of the product, the node also keeps the field's former
+rules, under the names of those releases. A new value must then fit both (`check_former_rules`).
 """
 
 # Only the functions that run in the node use these, so workers do not load them.
@@ -10,7 +13,7 @@ __lazy_modules__ = ["raftcluster.config.machine", "raftcluster.config.schema"]
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -18,9 +21,10 @@ from raftcluster.codec import Value
 from raftcluster.config import limits
 from raftcluster.config.machine import NAME, read_schema
 from raftcluster.config.results import Schema
-from raftcluster.config.rules import InvalidValue, canonical, check_key, pack_value, shared_key
-from raftcluster.config.schema import check_document
+from raftcluster.config.rules import InvalidValue, canonical, check_key, override, pack_value, shared_key
+from raftcluster.config.schema import Validation, check_document, check_setting
 from raftcluster.errors import Rejected, Unavailable
+from raftcluster.internal.error_classes import NOT_ENABLED, try_again
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
@@ -49,10 +53,13 @@ _OMITTED_KEYWORDS: Final = ("uniqueItems", "writeOnly", "readOnly")
 For example, `uniqueItems` is unnecessary because loading a list into a set drops the duplicates.
 """
 
+type Products = Callable[[], Mapping[str, str]]
+"""Returns the product that each member runs, with its version, by the member's name."""
+
 log = get_logger("raftcluster.config")
 
 
-def register_schema(host: Host, /, prefix: str, document: Value, version: int, deadline: float) -> int:
+def register_schema(host: Host, products: Products, prefix: str, document: Value, version: int, deadline: float) -> int:
     """Propose the schema, unless the cluster already has it or a newer one. Return the version in effect."""
     check_key(prefix)
     if type(version) is not int or not 0 < version < 2**31:
@@ -68,7 +75,9 @@ def register_schema(host: Host, /, prefix: str, document: Value, version: int, d
         with suppress(Unavailable):
             known = _read_known(host, prefix, "linearizable", min(deadline / 2, CONFIRM_SECONDS))
     while known is None or not is_covered_by(known, document, version):
-        proposed = _successor(known, prefix, version, {**document, "properties": document["properties"] | kept})
+        running = products()
+        fields = _with_former_rules(document["properties"], known, {*running.values()} - {running.get(host.name, "")})
+        proposed = _successor(known, prefix, version, {**document, "properties": fields | kept})
         before = known
         try:
             if _propose(host, proposed, end):
@@ -91,6 +100,42 @@ def register_schema(host: Host, /, prefix: str, document: Value, version: int, d
             # Only the rejection reliably shows that a dropped field is set, since keys can change concurrently.
             kept[name] = {**former, "deprecated": _DROPPED}
     return version_of(known)
+
+
+def _with_former_rules(fields: Mapping[str, Value], known: Schema | None, others: Collection[str]) -> dict[str, Value]:
+    """Return the new `fields`, each with the rules of the `others` among the product's releases, where they differ."""
+    annotated = dict(fields)
+    for name, present in (known.document["properties"] if known else {}).items():
+        if name in fields:
+            former = {each: _rewrite(_former_rules(present).get(each, present), _rules) for each in sorted(others)}
+            if differing := {each: rules for each, rules in former.items() if rules != _rewrite(fields[name], _rules)}:
+                annotated[name] = {**fields[name], "deprecated": differing}
+    return annotated
+
+
+def _former_rules(field: Value) -> Mapping[str, Value]:
+    """Return a field's rules in earlier releases, by product. They use a keyword that the state machine ignores."""
+    return former if isinstance(former := field.get("deprecated"), dict) else {}
+
+
+def check_former_rules(schema: Schema, key: str, value: Value, products: Products) -> None:
+    """Raise `TryAgain` if a member still runs a release whose type cannot read `value`, which `schema` accepts."""
+    name = shared_key(key).removeprefix(f"{schema.prefix}/")
+    former = _former_rules(schema.document["properties"][name])
+    # Members that all run one release are not being upgraded, whichever type that release has.
+    if not former or len(set((running := products()).values())) < 2:
+        return
+    problems = {}
+    for member, product in sorted(running.items()):
+        if product in former and key in (shared_key(key), override(member, shared_key(key))):
+            try:
+                document = {"properties": {name: former[product]}}
+                check_setting(document, schema.prefix, shared_key(key), value, Validation(patterns=True))
+            except InvalidValue as error:
+                problems[member] = error.message
+    if problems:
+        text = f"in the release on {', '.join(problems)}, {next(iter(problems.values()))}"
+        raise try_again(NOT_ENABLED, text, subject=key, remedy="set this value when all members run the new release")
 
 
 def unregister_schema(host: Host, prefix: str, deadline: float) -> int:

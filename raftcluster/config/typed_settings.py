@@ -80,7 +80,13 @@ class AsyncLoad(Protocol):
 
     @overload
     async def __call__[Model](
-        self, prefix: str, model: type[Model], *, node: str | None = None, consistency: Consistency = "local"
+        self,
+        prefix: str,
+        model: type[Model],
+        *,
+        version: int = 1,
+        node: str | None = None,
+        consistency: Consistency = "local",
     ) -> Model: ...
     @overload
     async def __call__(
@@ -153,7 +159,13 @@ class TypedSettings:
         return _split_key(key).prefix in self._registrations
 
     def load(
-        self, prefix: str, model: type | None, node: str | None, consistency: Consistency, deadline: Deadline
+        self,
+        prefix: str,
+        model: type | None,
+        version: int,
+        node: str | None,
+        consistency: Consistency,
+        deadline: Deadline,
     ) -> Any:
         """Return the values below `prefix` as an instance of their type. See `Config.load`.
 
@@ -164,7 +176,7 @@ class TypedSettings:
             # Threads that get here together each register the type. That is idempotent, and a lock would make one
             # thread wait for another's deadline, and could stay locked in a forked child.
             with _as_refusal():
-                self._register_implicitly(prefix, model, 1, deadline.seconds)
+                self._register_implicitly(prefix, model, version, deadline.seconds)
             read = partial(read, deadline=deadline.left())
         if prefix not in self._registrations:
             remedy = "pass the type to load, or register it first"
@@ -236,7 +248,7 @@ class TypedSettings:
                 f"the fields of {model.__name__} differ from those that the cluster has "
                 f"for version {version} of {prefix}",
                 subject=prefix,
-                remedy=f'call config.register("{prefix}", {model.__name__}, version={version + 1}) before load',
+                remedy=f'raise the version: config.load("{prefix}", {model.__name__}, version={version + 1})',
             ) from error
 
     def check(

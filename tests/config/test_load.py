@@ -95,10 +95,9 @@ def test_load_names_the_stored_value_that_does_not_fit(config: Any) -> None:
 
 def test_changed_type_is_refused_until_it_is_registered_with_a_higher_version(config: Any, other: Worker) -> None:
     other.config.load("limits", Limits)
-    with pytest.raises(Refusal, match=r'call config.register\("limits", MoreLimits, version=2\) before load'):
+    with pytest.raises(Refusal, match=r'config.load\("limits", MoreLimits, version=2\)'):
         config.load("limits", MoreLimits)
-    config.register("limits", MoreLimits, version=2)
-    assert config.load("limits", MoreLimits) == MoreLimits()
+    assert config.load("limits", MoreLimits, version=2) == MoreLimits()
     assert _versions(other.config) == [2]
 
 
@@ -168,7 +167,7 @@ def test_only_the_first_load_registers_and_its_read_gets_the_rest_of_the_deadlin
     monkeypatch.setattr("raftcluster.internal.waiting.deadlines.time", SimpleNamespace(monotonic=lambda: clock[0]))
     settings = TypedSettings(register, read, list, str, print)
     for _ in range(2):
-        settings.load("limits", Limits, None, "local", Deadline(2.0))
+        settings.load("limits", Limits, 1, None, "local", Deadline(2.0))
     assert calls == [("register", 2.0), ("read", 0.5), ("read", None)]
 
 
@@ -177,7 +176,7 @@ def test_registration_with_an_unknown_outcome_makes_load_unavailable() -> None:
         raise OutcomeUnknown("no answer")
 
     with pytest.raises(Unavailable, match="no answer"):
-        TypedSettings(register, lambda *_: {}, list, str, print).load("limits", Limits, None, "local", Deadline(2.0))
+        TypedSettings(register, lambda *_: {}, list, str, print).load("limits", Limits, 1, None, "local", Deadline(2.0))
 
 
 class Holiday(msgspec.Struct):
