@@ -30,7 +30,7 @@ from raftcluster.lifecycle.resumption import resume
 from raftcluster.lifecycle.standalone import Standalone
 from raftcluster.membership.joining.join import Joined, JoinRequestFile
 from raftcluster.membership.joining.node_record import LEFT, has_mail
-from raftcluster.membership.state.tables import check_name
+from raftcluster.membership.state.tables import check_new_name
 from raftcluster.node.firewall_rules import former_hosts
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.host_state import HostState, check_finished
@@ -83,7 +83,7 @@ class HostDirectory:
         if host.firewall is not None:
             set_firewall(self.path, host.firewall)
         if is_renamed := node["name"] != host.node and not leaving.has_other_members(self.path):
-            _check_new_name(host.node, node["name"])
+            _check_renaming(host.node, node["name"])
         self.set_port(is_open=not self.is_port_closed(), name=host.node if is_renamed else node["name"])
         if is_renamed:
             self._rename(host.node)
@@ -210,9 +210,9 @@ class HostDirectory:
         return {"machines": machines, "extensions": extensions, "features": features or ()}
 
 
-def _check_new_name(name: str, present: str) -> None:
+def _check_renaming(name: str, present: str) -> None:
     try:
-        check_name(name)
+        check_new_name(name)
     except Rejected as error:  # With `serve`, the operator may not have typed this name, which defaults to the host's.
         error.remedy = f"to keep the node's name, give {present} as `node` or with --node"
         raise

@@ -51,7 +51,7 @@ from raftcluster.membership.joining.node_record import cluster_fields, own_field
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import ASSUMED, LIBRARY_PREFIX
 from raftcluster.membership.state.records import product_name
-from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.state.tables import check_address, check_new_name
 from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.migration import Migration
@@ -151,7 +151,7 @@ def restore(
     listen, advertise = own_addresses(node, listen, advertise)
     check_volume(path, listen)
     before = firewall_record(listen, firewall, progress)
-    check_name(node)
+    check_new_name(node)
     check_address(*advertise)
     mail = all(machine.name in summary.schema for extension in load_mail() for machine in extension.machines)
     chosen, everything = Application(load_mail, machines, extensions).load(mail)

@@ -15,7 +15,7 @@ from raftcluster.membership.joining.node_record import TWO_HOSTS, cluster_fields
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.state.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.state.records import SCHEMA, ClusterFacts, product_name
-from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.state.tables import check_address, check_new_name
 from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import MANIFEST, Manifest, ManifestLink
@@ -55,7 +55,7 @@ def init(
     Raises `Rejected` for a bad name or address, `StorageRefusal` if the directory is not empty, and `Refusal` if the
     minting process cannot run. Safe to retry after an interruption, because node.json is written last.
     """
-    check_name(name)
+    check_new_name(name)
     check_address(*advertise)
     cluster_id = str(uuid.uuid4())
     node_id = str(uuid.uuid4())

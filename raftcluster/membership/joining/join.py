@@ -68,7 +68,7 @@ from raftcluster.membership.joining.node_record import (
 from raftcluster.membership.reporting.confirmation import confirm_join
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.state.records import SCHEMA, rejected
-from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.state.tables import check_address, check_new_name
 from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
@@ -524,7 +524,7 @@ def write_request(
     The operator carries that file to a member. Calling this again with the same directory rewrites the request for the
     same key. Raises `Rejected` or `StorageRefusal`.
     """
-    check_name(name)
+    check_new_name(name)
     check_address(*advertise)
     with as_owner(), _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, BY_FILE)

@@ -472,8 +472,19 @@ def expect(values: Value, kinds: tuple[type, ...]) -> list[Value]:
 
 def check_name(name: str) -> None:
     """Raise `Rejected` unless `name` is a lowercase host name."""
-    if len(name) > limits.NAME_BYTES or not _NAME.fullmatch(name):
+    if not _is_name(name):
         raise rejected("bad-name", f"{name[:80]!a} is no host name in lower case", subject=name[:80])
+
+
+def check_new_name(name: str) -> None:
+    """Like `check_name`, for a name that a user has given. The text of a rejection in `apply` must not change."""
+    if not _is_name(name):
+        remedy = f"use at most {limits.NAME_BYTES} letters, digits, dots and hyphens"
+        raise rejected("bad-name", f"{name[:80]!a} is not a host name", subject=name[:80], remedy=remedy)
+
+
+def _is_name(name: str) -> bool:
+    return len(name) <= limits.NAME_BYTES and _NAME.fullmatch(name) is not None
 
 
 def check_address(host: str, port: int) -> None:
