@@ -7,7 +7,7 @@ RIGHTS = {
         greylist.settings_history greylist.exemptions quarantine.settings quarantine.settings_after quarantine.usage
         status.metrics""",
     "read change": """status.watch members.facts members.features members.list members.get members.preferred
-        backups.status certs.show certs.progress""",
+        members.outdated backups.status certs.show certs.progress""",
     "change workers": """config.local.get config.local.keys config.get config.effective config.entry config.keys
         config.set config.delete config.transact config.rollback config.revision_at config.log config.history has_result
         config.diff config.at config.verify config.schemas config.watch notifications.publish notifications.acknowledge
