@@ -80,6 +80,9 @@ LOCAL_PART: Final = re.compile(rf"{ATOM}(?:\.{ATOM})*")
 
 `=?` is left out because it would begin an encoded word in the To header.
 """
+MAILBOX_AGENTS: Final = ("local", "virtual", "lmtp")
+"""The programs with which Postfix delivers to a mailbox. The others hand mail to a command or to another server."""
+NO_PERSON: Final = "are lists, or aliases that do not lead to one mailbox of the site"
 UNFINISHED: Final = "the round is not finished, and the next run continues it"
 OUTCOMES: Final = {
     "released": "Released to your mailbox.",
@@ -378,16 +381,18 @@ def run_postfix(program: str, *arguments: str) -> subprocess.CompletedProcess[st
 
 
 def list_items(text: str) -> list[str]:
-    """Split one of Postfix's lists, in which a table may have braces and a file stands for its content."""
+    """Split one of Postfix's lists, in which a table may have braces and a file stands for its content.
+
+    An unreadable file stays in the list, so that a lookup that reaches it fails.
+    """
     items = []
     for item in re.findall(r"(?:\{(?:[^{}]|\{[^{}]*\})*\}|[^\s,])+", re.sub(r"(?m)(?<!\S)#.*", "", text)):
-        if not item.startswith("/"):
-            items.append(item)
-            continue
-        try:
-            items += list_items(Path(item).read_text(encoding="utf-8", errors="replace"))
-        except OSError as error:
-            log.warning("cannot read Postfix's domains: %s", error)
+        path, content = item.removeprefix("!"), [item]
+        if path.startswith("/"):
+            with suppress(OSError):
+                listed = list_items(Path(path).read_text(encoding="utf-8", errors="replace"))
+                content = [item.removesuffix(path) + each for each in listed]
+        items += content
     return items
 
 
@@ -407,7 +412,7 @@ def look_up(tables: list[str], *keys: str) -> str:
             done = (
                 None if table in unreadable else run_postfix("postmap", "-q", key, "--", table.removeprefix("proxy:"))
             )
-            if done is None or "fatal:" in done.stderr:
+            if done is None or done.returncode not in (0, 1) or "fatal:" in done.stderr:
                 unreadable.add(table)
                 raise LookupError(table)
             if done.stdout:
@@ -420,37 +425,47 @@ def distinct_targets(alias: str) -> str:
     return ", ".join(dict.fromkeys(re.findall(r"[^\s,<>]+", re.sub(r"\([^()]*\)", " ", alias.lower()))))
 
 
-def is_listed(domain: str, items: list[str]) -> bool:
-    """Return whether one of Postfix's lists has an ASCII domain, in either spelling. The first match decides."""
-    spellings = {domain}
-    with suppress(idna.IDNAError):
-        spellings.add(idna.decode(domain))
+def parents_of(domain: str) -> list[str]:
+    """Return the domains of which this one is a subdomain, the longest first."""
+    return [domain[dot.end() :] for dot in re.finditer(r"\.", domain)]
+
+
+def is_listed(names: list[str], items: list[str]) -> bool:
+    """Return whether one of Postfix's lists has any of these ASCII domains, in either spelling.
+
+    The first match decides. Raises `LookupError` if a table or a file before it is unreadable.
+    """
+    spellings = set(names)
+    for name in names:
+        with suppress(idna.IDNAError):
+            spellings.add(idna.decode(name))
     for item in items:
-        pattern = item.removeprefix("!")
-        with suppress(LookupError):  # The setting `domains` stands in for such a table.
-            if look_up([pattern], *spellings) if ":" in pattern else pattern.lower() in spellings:
-                return not item.startswith("!")
+        pattern = item.lstrip("!")
+        if pattern.startswith("/"):
+            raise LookupError(pattern)
+        if look_up([pattern], *spellings) if ":" in pattern else pattern.lower() in spellings:
+            return (len(item) - len(pattern)) % 2 == 0
     return False
 
 
 class Postfix:
-    """This host's Postfix."""
+    """This host's Postfix. Its private methods raise `LookupError` if they need a table that is unreadable."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._list = cache(postconf_list)
-        self._has = cache(lambda name, domain: is_listed(domain, self._list(name)))
+        self._has = cache(lambda name, domain: is_listed(self._keys_for(name, domain), self._list(name)))
+        self._domain_transport = cache(self._look_up_domain_transport)
         self.relays = sorted(set(self._list("relay_domains")) - set(self._list("mydestination")))
         self.outline = {"relays": self.relays, "has_aliases": bool(self._list("virtual_alias_maps"))}
         """What tells a backup MX from its primary. Hosts with equal outlines are alike."""
 
-    def serves(self, domain: str) -> bool:
-        """Return whether a domain is the site's. A link must not follow a forward to another site."""
-        return (
-            domain in self._settings.domains
-            or any(self._has(name, domain) for name in ("mydestination", "virtual_mailbox_domains", "relay_domains"))
-            or domain == self._name
-        )
+    def may_relay(self, domain: str, items: list[str]) -> bool:
+        """Return whether these items of `relay_domains` match a domain, or cannot be read."""
+        try:
+            return is_listed(self._keys_for("relay_domains", domain), items)
+        except LookupError:
+            return True
 
     def objection(self, address: str, *, is_relayed: bool = False) -> str:
         """Return why mail to an address may not reach exactly one person of the site, or "" if it does.
@@ -463,16 +478,13 @@ class Postfix:
                 # Several addresses or an `:include:` are no mailbox. A command or a file can look like one.
                 if not (mailbox := self._settings.mailbox_of(address)) or (hop and address.startswith(("|", "/"))):
                     break
-                name, _, domain = mailbox.rpartition("@")
-                if target := self._target(self._settings.without_extension(address), domain, virtual):
-                    address, virtual = target, self._list("virtual_alias_maps")
-                elif self._is_mailing_list(name, domain) or (hop and not self.serves(domain)):
-                    break
-                else:
-                    return ""
+                address, domain = self._settings.without_extension(address), mailbox.rpartition("@")[2]
+                if not (target := self._target(address, domain, virtual)):
+                    return NO_PERSON if self._is_mailing_list(address) else self._doubt(address, domain)
+                address, virtual = target, self._list("virtual_alias_maps")
         except LookupError as error:
-            return f"may be aliases in {error}, which this user cannot read"
-        return "are lists, or aliases that do not lead to one mailbox of the site"
+            return f"cannot be checked, because this user cannot read {error} (add the user to that file's group)"
+        return NO_PERSON
 
     def _target(self, address: str, domain: str, virtual: list[str]) -> str:
         """Return what an alias stands for, or "" if the address is none. As in Postfix, virtual aliases come first."""
@@ -485,20 +497,80 @@ class Postfix:
             target = name + target if target.startswith("@") else target if "@" in target else f"{target}@{origin}"
             if target.lower() != address:
                 return target
-        if is_local and "".join(self._list("local_transport")).startswith("local"):
+        transport = self._own_transport(address) or (self._transport_in("local_transport") if is_local else "")
+        if self._agent(transport) == "local":
             target = distinct_targets(look_up(self._list("alias_maps"), name)).removeprefix("\\") or address
             target = target if "@" in target else f"{target}@{spelled}"
             if target.lower() != address:
                 return target
         return ""
 
-    def _is_mailing_list(self, name: str, domain: str) -> bool:
+    def _is_mailing_list(self, address: str) -> bool:
         """Return whether a list's address for requests (RFC 2142) has a transport of its own, as with Mailman 3."""
-        tables = self._list("transport_maps")
-        with suppress(LookupError):  # A transport, unlike an alias, usually leads to the same mailbox.
-            if transport := look_up(tables, f"{name}-request@{domain}"):
-                return transport != look_up(tables, f"{name}-anything@{domain}")
-        return False
+        name, _, domain = address.rpartition("@")
+        tables = self._list("transport_maps") + self._list("mailbox_transport_maps")
+        transport = look_up(tables, f"{name}-request@{domain}")
+        return bool(transport) and transport != look_up(tables, f"{name}-anything@{domain}")
+
+    def _doubt(self, address: str, domain: str) -> str:
+        """Return why an address that is no alias is not known to be a mailbox, or "" if it is.
+
+        Nothing here shows what another server or a command does with mail. Only `domains` can vouch for that.
+        """
+        if domain in self._settings.domains:
+            return ""
+        own = self._own_transport(address)
+        for domains, parameter in (
+            ("mydestination", "local_transport"),
+            ("virtual_mailbox_domains", "virtual_transport"),
+        ):
+            if self._has(domains, domain):
+                usual = self._transport_in(parameter)
+                agent = self._agent(own or usual)
+                # A command that gets the mail of all mailboxes is the mail store's, such as dovecot-lda.
+                if agent in MAILBOX_AGENTS or (agent == "pipe" and own in ("", usual)):
+                    return ""
+                break
+        else:
+            if not self._has("relay_domains", domain):
+                return "are in a domain that neither Postfix nor `domains` names as the site's, or lead to one"
+            named = [each for each in parents_of(domain) if each in self._settings.domains]
+            is_sent_on = self._agent(own or self._transport_in("relay_transport")) == "smtp"
+            if is_sent_on and any(self._has("relay_domains", each) for each in named):
+                return ""
+        return (
+            f"cannot be checked, because Postfix hands their mail at {domain} to another server or a command "
+            "(put its lists into `skip`, and then the domain into `domains`)"
+        )
+
+    def _keys_for(self, parameter: str, domain: str) -> list[str]:
+        """Return the keys under which Postfix looks for a domain in a parameter. Two of them cover subdomains."""
+        if parameter not in ("relay_domains", "transport_maps"):
+            return [domain]
+        dot = "" if parameter in self._list("parent_domain_matches_subdomains") else "."
+        return [domain, *(dot + each for each in parents_of(domain))]
+
+    def _own_transport(self, address: str) -> str:
+        """Return the service that `transport_maps` chooses for an address, or "" if it leaves the default."""
+        found = look_up(self._list("transport_maps"), address) or self._domain_transport(address.rpartition("@")[2])
+        return found.partition(":")[0]
+
+    def _look_up_domain_transport(self, domain: str) -> str:
+        # Postfix matches regular expressions only against the whole address.
+        tables = [each for each in self._list("transport_maps") if not re.match("(proxy:)?(regexp|pcre):", each)]
+        return look_up(tables, *self._keys_for("transport_maps", domain), "*")
+
+    def _transport_in(self, parameter: str) -> str:
+        """Return the service that a parameter such as `local_transport` names."""
+        return "".join(self._list(parameter)).partition(":")[0]
+
+    def _agent(self, service: str) -> str:
+        """Return the program that runs a service of master.cf."""
+        return self._programs.get(service, service)
+
+    @cached_property
+    def _programs(self) -> dict[str, str]:
+        return dict(re.findall(r"(?m)^(\S+) +unix(?: +\S+){5} +(\S+)", run_postfix("postconf", "-M").stdout))
 
     @cached_property
     def _aliases_at_port(self) -> list[str]:
@@ -511,21 +583,11 @@ class Postfix:
         own = re.search(rf"(?m)^{cleanup}/unix/virtual_alias_maps =(.*)", options)
         return list_items(own[1]) if own else self._list("virtual_alias_maps")
 
-    @cached_property
-    def _name(self) -> str:
-        """The name of the host, with which Postfix completes an alias such as `info: ann` by default."""
-        with closing(self._connect()) as smtp:
-            name = smtp.ehlo()[1].decode(errors="replace").partition("\n")[0].lower()
-            smtp.quit()
-        return name
-
-    def _connect(self) -> smtplib.SMTP:
-        """Connect to the port for released mail. A filter would hold a digest for the subjects that it quotes."""
-        return smtplib.SMTP("127.0.0.1", self._settings.smtp_port, local_hostname="localhost", timeout=POSTFIX_SECONDS)
-
     def submit(self, mail: EmailMessage, address: str) -> OSError | None:
         """Hand over a digest, and return the error if that fails. Raises `OSError` if Postfix takes no connection."""
-        with closing(self._connect()) as smtp:
+        # This is the port for released mail, because a filter would hold a digest for the subjects that it quotes.
+        port = self._settings.smtp_port
+        with closing(smtplib.SMTP("127.0.0.1", port, local_hostname="localhost", timeout=POSTFIX_SECONDS)) as smtp:
             try:
                 smtp.ehlo()
                 # DMARC needs a real envelope sender, because nothing signs mail at this port. RET=HDRS keeps the link
@@ -640,7 +702,7 @@ class Sender:
             if outlines[name] is not None or name in self._awaited:
                 relays = [each for each in self._postfix.relays if each not in (outlines[name] or {}).get("relays", ())]
                 survey = self._stored(SURVEY_PREFIX + name, Survey, Survey())[0]
-                self._primaries.append((name, cache(partial(is_listed, items=relays)), survey))
+                self._primaries.append((name, cache(partial(self._postfix.may_relay, items=relays)), survey))
 
     def _survey(self, mailboxes: Iterable[list[Copy]], now: int) -> None:
         """Tell a backup MX which of its addresses are not a person's. It cannot see this host's aliases."""
@@ -681,14 +743,15 @@ class Sender:
             self._left_out["are in `skip`"].append(mailbox)
         elif not usable:
             self._left_out[f"are left to {', '.join(sorted({each.holder for each in due}))}"].append(mailbox)
-            self._awaits_other_host |= self._postfix.serves(domain)  # That host may die before it sends.
-        elif not self._postfix.serves(domain):
-            self._left_out["are in a domain that neither Postfix nor `domains` names as the site's"].append(mailbox)
+            # That host may die before it sends.
+            self._awaits_other_host = self._awaits_other_host or not self._postfix.objection(due[0].address)
+        elif objection := self._postfix.objection(usable[0].address):
+            self._left_out[objection].append(mailbox)
         elif behind and (behind & self._reachable or behind == set(surveys)):  # One primary stands in for another.
             self._left_out[f"wait for a check of the aliases at {', '.join(sorted(behind))}"].append(mailbox)
             self._awaits_other_host = True
-        elif objection := next(iter(objections), "") or self._postfix.objection(usable[0].address):
-            self._left_out[objection].append(mailbox)
+        elif objections:
+            self._left_out[objections[0]].append(mailbox)
         elif self._submit(self._settings.without_extension(usable[0].address), due):
             # A host that dies just here causes a duplicate. Storing first would lose that digest instead.
             for name in (self._members - self._unlike) | {each.holder for each in due}:

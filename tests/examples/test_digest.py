@@ -224,7 +224,8 @@ def test_only_addresses_that_lead_to_one_person_get_a_digest(site, main_cf, capl
     site.hold("one", *(f"{name}@example.org" for name in (*wanted, *unwanted, "pipe+x")))
     assert site.send()
     assert recipients_at(site.digests) == sorted(f"{name}@example.org" for name in wanted)
-    assert f"{len(unwanted)} are lists, or aliases that do not lead to one mailbox" in caplog.text
+    assert f"{len(unwanted) - 1} are lists, or aliases that do not lead to one mailbox" in caplog.text
+    assert "or lead to one: abroad@example.org" in caplog.text
 
 
 @pytest.mark.root
@@ -344,26 +345,101 @@ def test_mailbox_that_was_left_out_gets_its_digest_once_its_domain_is_listed(sit
 def test_domains_are_taken_from_postfix(site, main_cf):
     folder = main_cf.parent
     (folder / "list").write_text("# not.example\nfile.example\n")
-    (folder / "table").write_text("table.example OK\nbücher.example OK\nexcepted.example OK\n")
+    (folder / "exceptions").write_text("denied.example\n")
+    (folder / "table").write_text("table.example OK\nbücher.example OK\nexcepted.example OK\ndenied.example OK\n")
     configure_postfix(
         main_cf,
         "compatibility_level = 3.6\nmyhostname = MX1.example.org\nalias_maps =\n"
         f"mydestination = $myhostname, localhost {folder}/list\n"
-        f"virtual_mailbox_domains = !excepted.example, proxy:texthash:{folder}/table, hash:{folder}/absent\n"
-        "relay_domains = inline:{ inline.example=x, { relay.example = y } }\n",
+        f"virtual_mailbox_domains = !excepted.example, !{folder}/exceptions, proxy:texthash:{folder}/table,\n"
+        f"  inline:{{ inline.example=x, {{ braces.example = y }} }}, hash:{folder}/absent\n",
     )
     own = ["mx1.example.org", "localhost", "xn--bcher-kva.example"]
-    own += [f"{name}.example" for name in ("file", "table", "inline", "relay")]
+    own += [f"{name}.example" for name in ("file", "table", "inline", "braces")]
+    others = ["not.example", "excepted.example", "denied.example", "example.net"]
     site.configure(domains=None)
-    site.hold("one", *(f"ann@{each}" for each in [*own, "not.example", "excepted.example", "example.net"]))
+    site.hold("one", *(f"ann@{each}" for each in [*own, *others]))
     site.send()
     assert recipients_at(site.digests) == sorted(f"ann@{each}" for each in own)
 
 
-def test_mailbox_at_the_name_of_the_server_gets_a_digest(site):
-    site.hold("one", f"ann@test\tORCPT=rfc822;{ANN}")
-    site.send()
-    assert recipients_at(site.digests) == ["ann@test"]
+LOCAL = "mydestination = example.org\n"
+VIRTUAL = "virtual_mailbox_domains = example.org\n"
+RELAY = "relay_domains = example.org\n"
+ROUTES = [
+    # Each has the lines of main.cf, the setting `domains`, and what the log says, or "" if the digest is sent.
+    (LOCAL, [], ""),
+    (VIRTUAL, [], ""),
+    (VIRTUAL + "virtual_transport = lmtp:unix:private/dovecot-lmtp", [], ""),
+    (VIRTUAL + "virtual_transport = command", [], ""),
+    (VIRTUAL + "virtual_transport = command\ntransport_maps = inline:{ example.org=command }", [], ""),
+    (VIRTUAL + "transport_maps = inline:{ example.org=store:[127.0.0.1]:24 }", [], ""),
+    (LOCAL + "transport_maps = inline:{ example.org=:, *=smtp:[127.0.0.1] }", [], ""),
+    (LOCAL + "transport_maps = regexp:{ {!/@example.org/ smtp:[127.0.0.1]} }", [], ""),
+    (LOCAL + "relay_domains = hash:ABSENT", [], ""),
+    ("virtual_mailbox_domains = hash:ABSENT", ["example.org"], ""),
+    (RELAY, ["example.org"], ""),
+    (RELAY, [], "to another server"),
+    (VIRTUAL + "virtual_transport = relay:[127.0.0.1]", [], "to another server"),
+    (LOCAL + "transport_maps = inline:{ example.org=smtp:[127.0.0.1] }", [], "to another server"),
+    (LOCAL + "transport_maps = inline:{ .org=relay: }", [], "to another server"),
+    (LOCAL + "transport_maps = inline:{ ann@example.org=command: }", [], "or a command"),
+    (LOCAL + "alias_maps = inline:{ ann=all@far.example }\nrelay_domains = far.example", [], "at far.example to"),
+    (VIRTUAL + "transport_maps = inline:{ example.org=local: }\nalias_maps = inline:{ ann=|list }", [], "are lists"),
+    (LOCAL + "mailbox_transport_maps = inline:{ ann-request@example.org=lmtp:lists }", [], "are lists"),
+    (LOCAL + "transport_maps = hash:ABSENT", ["example.org"], "cannot read hash:ABSENT"),
+    (LOCAL + "transport_maps = regexp:ABSENT", ["example.org"], "cannot read regexp:ABSENT"),
+    (LOCAL + "alias_maps = hash:ABSENT", ["example.org"], "cannot read hash:ABSENT"),
+    ("mydestination = hash:ABSENT", ["example.org"], "cannot read hash:ABSENT"),
+    ("mydestination = ABSENT", ["example.org"], "cannot read ABSENT"),
+    ("virtual_mailbox_domains = !hash:ABSENT, example.org", [], "cannot read hash:ABSENT"),
+]
+BARE = "compatibility_level = 3.6\nmydestination =\nalias_maps =\n"
+SERVICES = (
+    "relay unix - - y - - smtp\nstore unix - - y - - lmtp\ncommand unix - n n - - pipe user=nobody argv=/bin/true\n"
+)
+
+
+@pytest.mark.root
+def test_address_that_cannot_be_checked_is_left_out_and_named(site, main_cf, caplog):
+    absent = str(main_cf.with_name("absent"))
+    site.hold("one", ANN)
+    for lines, domains, reason in ROUTES:
+        configure_postfix(main_cf, BARE + lines.replace("ABSENT", absent) + "\n", SERVICES)
+        site.configure(domains=domains)
+        site.digests.sessions.clear()
+        caplog.clear()
+        for key in site.cluster[0].config.keys("digest/"):
+            site.cluster[0].config.delete(key)
+        assert site.send()
+        assert recipients_at(site.digests) == ([] if reason else [ANN]), lines
+        assert not reason or re.search(f"{re.escape(reason.replace('ABSENT', absent))}.*: {ANN}", caplog.text), lines
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("lines", "served"),
+    [
+        (RELAY, ["example.org", "sales.example.org"]),
+        (RELAY + "parent_domain_matches_subdomains =", ["example.org"]),
+        ("relay_domains = !sales.example.org, example.org", ["example.org"]),
+        (LOCAL + "relay_domains = sales.example.org", ["example.org"]),
+    ],
+)
+def test_relay_domain_is_served_with_the_subdomains_that_postfix_relays(site, main_cf, lines, served):
+    configure_postfix(main_cf, f"{BARE}{lines}\ntransport_maps = inline:{{ lists.example.org=command: }}\n", SERVICES)
+    site.hold("one", *(f"ann@{each}example.org" for each in ("", "sales.", "lists.", "not")))
+    assert site.send()
+    assert recipients_at(site.digests) == [f"ann@{each}" for each in served]
+
+
+@pytest.mark.root
+def test_backup_mx_that_cannot_read_its_relay_domains_waits_for_the_primary(three_hosts, main_cf, caplog):
+    site = three_hosts
+    site.hold("backup", ANN, node=1)
+    configure_postfix(main_cf, f"{BARE}relay_domains = hash:{main_cf.parent}/absent\n")
+    assert site.send(1)
+    assert (site.sent(), "1 wait for a check of the aliases" in caplog.text) == ([], True)
 
 
 @pytest.mark.parametrize("spellings", [("bücher", "xn--bcher-kva"), ("xn--fa-hia", "faß")])
