@@ -18,7 +18,7 @@ import subprocess
 import sys
 import time
 import tomllib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -68,6 +68,8 @@ OUTLINE_WAIT_SECONDS: Final = 3600
 POSTFIX_SECONDS: Final = 10
 PAGE_SECONDS: Final = 20
 """How long a request waits for the node, and through it for the mail server."""
+JOIN_SECONDS: Final = 5
+"""How long a request waits for a release that another has begun, as after a double tap."""
 ALIAS_DEPTH: Final = 20
 MIN_SECRET_BYTES: Final = 32
 LISTED_IN_MAIL: Final = 50
@@ -86,15 +88,14 @@ NO_PERSON: Final = "are lists, or aliases that do not lead to one mailbox of the
 UNFINISHED: Final = "the round is not finished, and the next run continues it"
 OUTCOMES: Final = {
     "released": "Released to your mailbox.",
-    "already": "Released earlier, so look in your mailbox.",
-    "attempted": "Not sent again, because of an earlier attempt. See the note below.",
-    "unknown": "Perhaps released, so look in your mailbox before you send it again.",
+    "unknown": "Perhaps released. Wait two minutes, and look in your mailbox before you send it again.",
+    "attempted": "Not sent again, because somebody else has tried to release it. See the note below.",
     "later": "Not released. Try again in a few minutes, and ask your administrator if that fails too.",
-    "refused": "Not released, and trying again will not help. Ask your administrator.",
+    "refused": "Not released, because the mail server has refused it or cannot read it. Ask your administrator.",
     "dangerous": "Not released, because it contains malware or a forbidden attachment.",
     "gone": "Not released, because it is no longer held.",
 }
-"""What the page says about a message that was ticked."""
+"""What the page says about a message that was ticked: it is released, that is uncertain, or it is not released."""
 UNSETTLED: Final = ("attempted", "unknown")
 """The outcomes that a later result replaces. The page's address names their messages, and only counts the others."""
 PAGE_HEADERS: Final = {
@@ -217,6 +218,31 @@ class Copy(NamedTuple):
         """The name under which the audit trail records a release from the page."""
         return f"digest {self.mailbox}"
 
+    @property
+    def last_outcome(self) -> str:
+        """The key of `OUTCOMES` for the latest attempt, if there was one."""
+        if self.is_delivered:
+            return "released"
+        if self.recipient.state == "claimed":
+            return "unknown"
+        # Only of its own failed attempt does the page know that the user has seen all earlier ones.
+        return failure_outcome(self.recipient.detail) if self.recipient.author == self.author else "attempted"
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether an attempt still has its claim, so that no other can begin."""
+        return self.recipient.state == "claimed" and time.time() * 1000 < self.recipient.until
+
+    @property
+    def is_offered(self) -> bool:
+        """Whether the user can tick this copy."""
+        return not (self.is_banned or self.is_under_way or self.last_outcome in ("released", "refused"))
+
+
+def failure_outcome(message: str) -> str:
+    """Return the key of `OUTCOMES` for a failed delivery. Its message quotes the server's reply, if there was one."""
+    return "refused" if re.search(r": 5\d\d ", message) else "later"
+
 
 def local_time(ms: int) -> str:
     """Format a time in this host's time zone."""
@@ -318,18 +344,24 @@ class HeldMail:
         """Return how long a link works. By default, it outlasts the mail that its digest lists."""
         return self._settings.link_days * 86400 or self._quarantine.settings().retention
 
-    def release(self, copy: Copy, claims: int) -> str:
+    def release(self, copy: Copy, claims: int, join_until: float) -> str:
         """Release a copy unless it is dangerous, and return a key of `OUTCOMES`.
 
-        `claims` is the number of earlier attempts that the user knows of.
+        `claims` is the number of earlier attempts that the user knows of. If another attempt is under way, wait for
+        its result until the monotonic time `join_until`.
         """
+        while (outcome := self._try_release(copy, claims)) is None and time.monotonic() < join_until:
+            time.sleep(0.2)
+        return outcome or "attempted"
+
+    def _try_release(self, copy: Copy, claims: int) -> str | None:
         number = copy.recipient.number
         try:
             self._quarantine.release(copy.id, number, author=copy.author, banned=False, expect_claims=claims)
         except AlreadyDelivered:
-            return "already"
-        except Claimed:  # The other attempt may still fail, or its host may have died.
-            return "attempted"
+            return "released"
+        except Claimed:
+            return None
         except UnknownMessage:
             return "gone"
         except RaftclusterError as error:
@@ -340,9 +372,7 @@ class HeldMail:
             log.warning("cannot release %s to %s: %s", copy.id, copy.mailbox, error)
             if isinstance(error, OutcomeUnknown):
                 return "unknown"
-            # `DeliveryFailed` quotes the server's reply, if there was one.
-            may_pass = isinstance(error, Unavailable | DeliveryFailed) and not re.search(r": 5\d\d ", error.message)
-            return "later" if may_pass else "refused"
+            return failure_outcome(error.message) if isinstance(error, Unavailable | DeliveryFailed) else "refused"
         return "released"
 
 
@@ -863,7 +893,8 @@ def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
     def show(path: str, request: Request, before: str = "") -> HTMLResponse:
         """Show the held mail, and what a release has done. Link scanners open this, so it changes nothing."""
         query = request.query_params
-        counts = {key: int(query[key]) for key in OUTCOMES if re.fullmatch("[0-9]{1,4}", query.get(key, ""))}
+        settled = OUTCOMES.keys() - UNSETTLED
+        counts = Counter({key: int(query[key]) for key in settled if re.fullmatch("[0-9]{1,4}", query.get(key, ""))})
         report = {"counts": counts, "texts": OUTCOMES, "is_unticked": "unticked" in query}
         end = time.monotonic() + PAGE_SECONDS
         try:
@@ -872,11 +903,14 @@ def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
             copies = call_until(end, lambda: list(islice(held.copies_for(link, before), LISTED_ON_PAGE + 1)))
         except (RaftclusterError, TimeoutError) as error:
             log.warning("cannot list held mail: %s", str(error) or "the node does not answer")
-            counts |= {key: query[key].count(".") + 1 for key in UNSETTLED if key in query}
+            counts["unknown"] = sum(query[key].count(".") + 1 for key in UNSETTLED if key in query)
             return page(503, **report, problem="The list is not available. Try again in a few minutes.")
         listed = copies[:LISTED_ON_PAGE]
-        for key in UNSETTLED:
-            counts[key] = sum(copy.tag in query.get(key, "") for copy in listed if not copy.is_delivered)
+        for copy in listed:
+            if copy.tag in query.get("attempted", ""):
+                counts[copy.last_outcome] += 1
+            elif copy.tag in query.get("unknown", ""):  # A recorded failure may be that of the attempt before.
+                counts["released" if copy.is_delivered else "unknown"] += 1
         return page(200, **report, mailbox=link.address, copies=listed, before=before, has_more=copies != listed)
 
     @app.post("/{path:path}")
@@ -899,10 +933,13 @@ def create_app(worker: Worker, settings: Settings, links: Links) -> FastAPI:
         outcomes: dict[str, list[str]] = defaultdict(list)
         if gone := chosen.keys() - {copy.id for copy in own}:
             outcomes["gone"] += gone
+        join_until = time.monotonic() + JOIN_SECONDS
         for copy in reversed(own):
             try:
                 is_late = time.monotonic() >= end
-                outcome = "later" if is_late else call_until(end, partial(held.release, copy, chosen[copy.id]))
+                outcome = (
+                    "later" if is_late else call_until(end, partial(held.release, copy, chosen[copy.id], join_until))
+                )
             except TimeoutError:
                 outcome = "unknown"
             outcomes[outcome].append(copy.tag)

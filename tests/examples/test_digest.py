@@ -88,17 +88,18 @@ def browser(site, worker=None):
 
 def notices(page):
     """Return the role and the text of each notice on a page."""
-    found = re.findall(r'(?s)<p role="(\w+)">(.*?)</p>', page.text)
+    found = re.findall(r'(?s)<p role="(\w+)"[^>]*>(.*?)</p>', page.text)
     return [(role, " ".join(re.sub("<.*?>", "", text).split())) for role, text in found]
 
 
 def said(outcome, count="1 message"):
-    return ("status" if outcome in ("released", "already") else "alert", f"{count}: {digest.OUTCOMES[outcome]}")
+    return ("status" if outcome == "released" else "alert", f"{count}: {digest.OUTCOMES[outcome]}")
 
 
 def cautions(page):
     """Return what a page says about earlier releases."""
-    return [" ".join(each.split()) for each in re.findall(r'(?s)<span class="caution">(.*?)</span>', page.text)]
+    found = re.findall(r'(?s)<span class="caution">(.*?)</span>', page.text)
+    return [" ".join(re.sub("<.*?>", "", each).split()) for each in found]
 
 
 def confirmations(page):
@@ -577,56 +578,80 @@ def test_page_says_why_nothing_was_released(site):
     assert notices(client.post(link, data={"message": message})) == [said("gone")]
 
 
-def test_double_click_delivers_once(site):
-    form = {"message": site.hold("one", ANN, "ann+shop@example.org")}
-    link, pages = site.links.link_for(ANN), []
-    has_clicked_again = threading.Event()
+@pytest.mark.parametrize(
+    ("answer", "outcome"), [("250 taken", "released"), ("451 later", "later"), ("550 no", "refused"), ("", "unknown")]
+)
+def test_double_tap_sends_once_and_gives_the_outcome_of_the_first(site, monkeypatch, answer, outcome):
+    form, link = {"message": site.hold("one", ANN, "ann+shop@example.org")}, site.links.link_for(ANN)
+    is_waiting = threading.Event()
 
-    def click_again():
-        if not has_clicked_again.is_set():
-            has_clicked_again.set()
-            pages.append(browser(site).post(link, data=form))
-
-    # The second click comes during the delivery, and the third after it.
-    site.releases.before["."] = click_again
-    assert notices(browser(site).post(link, data=form)) == [said("released")]
-    pages.append(browser(site).post(link, data=form))
-    assert [notices(page) for page in pages] == [[said("attempted")], [said("already")]]
-    assert notices(browser(site).get(pages[0].url)) == [], "the notice leaves once the result has come"
-    assert boxes(pages[1].text) == []
+    monkeypatch.setattr(digest, "time", SimpleNamespace(**vars(time) | {"sleep": lambda _: is_waiting.set()}))
+    monkeypatch.setattr(digest, "JOIN_SECONDS", PATIENCE_SECONDS if answer else 1)
+    site.releases.answers["."] = answer
+    site.releases.before["."] = lambda: is_waiting.wait(PATIENCE_SECONDS if answer else 0)
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(browser(site).post, link, data=form)
+        eventually(lambda: site.releases.taken)
+        pages = [browser(site).post(link, data=form), first.result(), browser(site).post(link, data=form)]
+    assert [notices(page) for page in pages] == [[said(outcome)]] * 3
     assert recipients_at(site.releases) == [ANN]
+    for page in pages:
+        assert [each in page.text for each in ("<input", "Tick those", "<button")] == [outcome == "later"] * 3
+
+
+def test_released_mail_is_in_no_digest(site):
+    browser(site).post(site.links.link_for(ANN), data={"message": site.hold("one", ANN, "ann+shop@example.org")})
     site.send()
     assert site.sent() == []
 
 
-@pytest.mark.parametrize(("answer", "outcome"), [("451 later", "later"), ("", "later"), ("550 no", "refused")])
-def test_failed_release_says_whether_to_repeat_it(site, answer, outcome):
-    form, link = {"message": site.hold("one", ANN)}, site.links.link_for(ANN)
+@pytest.mark.parametrize("answer", ["451 later", ""])
+def test_selection_is_released_with_one_form_after_an_outage(site, answer):
+    form, link = {"message": [site.hold("one", ANN), site.hold("two", ANN)]}, site.links.link_for(ANN)
     site.releases.answers["RCPT"] = answer
-    page = browser(site).post(link, data=form)
-    assert notices(page) == [said(outcome)]
-    assert cautions(page)[0].startswith("A release has failed. (you, 20")
+    for _ in range(2):
+        page = browser(site).post(link, data=form)
+        assert (notices(page), "Send it again" in page.text) == ([said("later", "2 messages")], False)
+        form = confirmations(page)
     site.releases.answers.clear()
-    assert notices(browser(site).post(link, data=form)) == [said("attempted")]
-    assert notices(browser(site).post(link, data=confirmations(page))) == [said("released")]
-    assert recipients_at(site.releases) == [ANN]
+    assert notices(browser(site).post(link, data=form)) == [said("released", "2 messages")]
+    assert recipients_at(site.releases) == [ANN, ANN]
 
 
-def test_uncertain_release_is_shown_and_each_repetition_needs_a_confirmation(site):
+def test_uncertain_release_is_shown_and_each_repetition_needs_a_confirmation(site, monkeypatch):
+    def let_the_claim_expire():
+        site.cluster.advance(121)
+        until = max(each.until for each in site.cluster[0].quarantine.show(message).recipients)
+        monkeypatch.setattr(digest, "time", SimpleNamespace(**vars(time) | {"time": lambda: until / 1000 + 1}))
+
     client, link = browser(site), site.links.link_for(ANN)
     message = site.hold("one", ANN, "ann+shop@example.org")
     site.releases.answers["."] = ""
     with pytest.raises(RaftclusterError):
         site.cluster[0].quarantine.release(message, 2, author="Kim")
-    site.cluster.advance(121)
+    page = client.get(link)
+    assert ("in two minutes" in page.text, "Send it again" in page.text) == (True, False)
+    let_the_claim_expire()
     page = client.post(link, data={"message": message})
-    assert (notices(page), boxes(page.text)) == ([said("attempted")], [])
+    assert (notices(page), boxes(page.text), "Send it again" in page.text) == ([said("unknown")], [], True)
     assert re.fullmatch(r"A release was started.* \(Kim, [\d-]+ \d\d:\d\d\)", *cautions(page))
     assert len(site.releases.taken) == 1
     assert notices(client.post(link, data=confirmations(page))) == [said("unknown")]
-    site.cluster.advance(121)
-    assert notices(client.post(link, data=confirmations(page))) == [said("attempted")]
+    let_the_claim_expire()
+    assert notices(client.post(link, data=confirmations(page))) == [said("unknown")]
     assert len(site.releases.taken) == 2
+
+
+def test_failed_release_of_somebody_else_needs_a_confirmation(site):
+    client, link, message = browser(site), site.links.link_for(ANN), site.hold("one", ANN)
+    site.releases.answers["RCPT"] = "451 later"
+    with pytest.raises(RaftclusterError):
+        site.cluster[0].quarantine.release(message, 1, author="Kim")
+    site.releases.answers.clear()
+    page = client.post(link, data={"message": message})
+    assert (notices(page), "Send it again" in page.text, site.releases.taken) == ([said("attempted")], True, [])
+    assert notices(client.post(link, data=confirmations(page))) == [said("released")]
+    assert recipients_at(site.releases) == [ANN]
 
 
 def test_page_answers_while_the_mail_server_hangs(site, monkeypatch):
@@ -652,7 +677,7 @@ def test_page_answers_while_the_mail_server_hangs(site, monkeypatch):
     assert notices(page) == [said("unknown"), said("later")]
     assert "has no result yet" in cautions(page)[0]
     eventually(lambda: "<b>Released</b>" in browser(site).get(link).text)
-    assert notices(browser(site).get(page.url)) == [said("later")]
+    assert notices(browser(site).get(page.url)) == [said("released"), said("later")]
     assert len(site.releases.sessions) == 1
 
 

@@ -13,6 +13,8 @@ pytestmark = pytest.mark.nightly(part="mail-hosts")
 
 CARL, DORA, EVA = f"carl@mx1.{DOMAIN}", "dora@localhost", "eva@xn--bcher-kva.example"
 ALIASES = {INFO: BOB, "carl@shop.example": "carl", "dora@shop.example": DORA, "pal@shop.example": ABROAD}
+DOMAINS = [address.partition("@")[2] for address in (ANN, CARL, DORA, EVA)]
+"""Postfix hands the mail of all these domains to another server."""
 PRIMARY = {
     "mydestination": "$myhostname, localhost",
     "local_transport": f"smtp:[127.0.0.1]:{SINK}",
@@ -40,7 +42,7 @@ def test_every_recipient_gets_one_digest_or_is_named(tmp_path):
             node.stop()
             node.launch(*SERVE, "--workers", str(workers))
             eventually(workers.exists, READY_SECONDS, "the node serves workers")
-            settings = write_settings(folder, sender=ARCHIVE, domains=None, socket=str(workers))
+            settings = write_settings(folder, sender=ARCHIVE, domains=DOMAINS, socket=str(workers))
             commands[number] = command(settings, "send")
         settle(node.directory for node in pair.nodes.values())
 

@@ -13,6 +13,7 @@ import pytest
 from tests.long.monitoring import chromium
 from tests.long.monitoring.chromium import MARKUP, assert_accessible, expect
 from tests.support.digest_site import digest_site, link_in, recipients_at
+from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.nightly(part="browser"), pytest.mark.usefixtures("real_nodes")]
 
@@ -56,6 +57,36 @@ def test_hostile_mail_fits_the_page_and_can_be_released(browser, site, tmp_path,
         assert (dialogs, requests) == ([], {link, f"{link}?released=2"})
         assert_accessible(page)
     assert recipients_at(site.releases) == [ANN, ANN]
+
+
+@pytest.mark.parametrize(
+    ("answer", "text", "offered"),
+    [
+        ("250 taken", "Released to your mailbox", 0),
+        ("451 later", "Not released. Try again", 2),
+        ("550 no", "has refused it", 0),
+        ("", "Perhaps released", 0),
+    ],
+)
+def test_double_tap_shows_what_the_mail_server_has_done(browser, site, answer, text, offered):
+    for subject in ("Invoice 2041", "Photos from Saturday"):
+        site.hold(subject, ANN)
+    is_refused = answer.startswith(("4", "5"))
+    site.releases.answers["RCPT" if is_refused else "."] = answer
+    with browser.new_context(bypass_csp=True) as context:
+        page = context.new_page()
+        page.goto(site.links.link_for(ANN))
+        for box in page.get_by_role("checkbox").all():
+            box.check()
+        # A browser abandons the request of the first tap, which the server still carries out.
+        page.evaluate("void fetch('', {method: 'POST', body: new FormData(document.forms[0])})")
+        eventually(lambda: site.releases.sessions)
+        page.get_by_role("button").click()
+        expect(page.locator("p[role]")).to_contain_text([text])
+        expect(page.locator("p[role] strong")).to_have_text(["2 messages:"])
+        expect(page.get_by_role("checkbox")).to_have_count(offered)
+        assert_accessible(page)
+    assert recipients_at(site.releases) == ([] if is_refused else [ANN, ANN])
 
 
 def test_picture_for_the_manual(browser, site, tmp_path):
