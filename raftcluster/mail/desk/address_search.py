@@ -2,9 +2,10 @@
 
 import re
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final
 
-from raftcluster.mail.address_matching import fold, forms_of, original_of, words_of
+from raftcluster.mail.address_matching import fold_name, forms_of, original_of, words_of
 from raftcluster.mail.greylist.envelope.idn import spellings_of
 from raftcluster.mail.greylist.machine.record import FRESH
 from raftcluster.mail.greylist.machine.rules import Triplet, normal_sender, to_bytes, triplet_of
@@ -14,13 +15,16 @@ _SAMPLE_BYTES: Final = 16_384
 """Number of bytes sampled from a mail log block to estimate which search substring is the rarest."""
 _VERBATIM: Final = re.compile(rb"[0-9a-z._-]+")
 """Matches a run of address characters that look the same in a greylist record and in a JSON mail log line."""
+_PUNYCODE: Final = re.compile(rb"xn--[0-9a-z-]+")
+_ESCAPE: Final = b"\\u"
+"""Begins a character outside of ASCII in a JSON mail log line."""
 _LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?>(?:\\.[^"\\]*+)*))')
 
 
 class AddressSearch(Selection):
     """A filter for greylist records. A record matches if each search word occurs in its sender or its recipient.
 
-    `raftcluster.mail.address_matching` defines the forms of an address that are searched.
+    `raftcluster.mail.address_matching` defines the forms of an address that are searched. Accents are ignored.
     """
 
     def __init__(self, text: str) -> None:
@@ -38,7 +42,13 @@ class AddressSearch(Selection):
         start = FRESH.size
         for word in self._words:
             search = word.hint.search
-            rows = [(key, row) for key, row in rows if search(row.lower(), start) or not row[start:].isascii()]
+            rows = [
+                (key, row)
+                for key, row in rows
+                if search(text := row[start:].lower())
+                or not text.isascii()
+                or (b"xn--" in text and search(_without_punycode(text)))
+            ]
         return rows
 
     def matches(self, key: bytes, packed: bytes) -> bool:
@@ -55,7 +65,7 @@ class AddressSearch(Selection):
 
     def _matches_addresses(self, *addresses: bytes) -> bool:
         """Return whether every search word occurs in at least one of `addresses`."""
-        forms = "\n".join(fold(form) for address in addresses for form in forms_of(_text(address)))
+        forms = "\n".join(fold_name(form) for address in addresses for form in forms_of(_text(address)))
         return all(word.is_in(forms) for word in self._words)
 
     def candidate_lines(self, block: bytes) -> Iterator[tuple[int, bytes]]:
@@ -65,10 +75,13 @@ class AddressSearch(Selection):
         # Scan only for the rarest word: nearly every line contains the site's own domain, for example.
         choices = [word.rarest_pieces(sample) for word in self._words]
         pieces = min(choices, key=lambda choice: sum(map(sample.count, choice)))
-        spans = {span for piece in pieces for span in _lines_with(piece, lowered)}
+        # A word without accents does not occur verbatim in an address that has them.
+        spans = {span for piece in {*pieces, _ESCAPE, b"xn--"} for span in _lines_with(piece, lowered)}
         for begin, end in sorted(spans, reverse=True):
             addresses = b" ".join(_LOGGED_ADDRESS.findall(lowered, begin, end))
-            if all(word.may_be_in(addresses) for word in self._words):
+            if b"xn--" in addresses:
+                addresses += b" " + _without_punycode(addresses)
+            if _ESCAPE in addresses or all(word.may_be_in(addresses) for word in self._words):
                 yield begin, block[begin:end]
 
 
@@ -78,9 +91,9 @@ class _Word:
     def __init__(self, word: str) -> None:
         self._forms = set[str]()
         for spelling in {*spellings_of(word), *spellings_of(original_of(word))}:
-            self._forms.add(fold(_text(to_bytes(spelling))))
+            self._forms.add(fold_name(_text(to_bytes(spelling))))
             if normal := normal_sender(spelling):  # Records store the sender without numbers and tags.
-                self._forms.add(fold(_text(normal)))
+                self._forms.add(fold_name(_text(normal)))
         self.hint = re.compile("|".join(map(_record_pattern, self._forms)).encode())
         self._pieces = [_logged_pieces(form) for form in self._forms]
 
@@ -111,8 +124,18 @@ def _logged_pieces(form: str) -> list[bytes]:
     """Return the substrings that must appear in a log line whose address contains `form`, longest first."""
     pieces = _VERBATIM.findall(form.encode())
     if not form.isascii():
-        pieces.append(b"\\u")  # JSON escapes such characters.
+        pieces.append(_ESCAPE)
     return sorted(pieces, key=len, reverse=True) or [b"@"]
+
+
+def _without_punycode(text: bytes) -> bytes:
+    """Decode the labels of internationalized domains in a lowercase text, and strip their accents."""
+    return _PUNYCODE.sub(lambda label: _folded_label(label[0]), text)
+
+
+@lru_cache(maxsize=256)  # If the site's own domain is such a one, every record and log line has it.
+def _folded_label(label: bytes) -> bytes:
+    return fold_name(spellings_of(label.decode())[-1]).encode()
 
 
 def _lines_with(piece: bytes, block: bytes) -> Iterator[tuple[int, int]]:

@@ -91,6 +91,21 @@ def test_desk_name_search_ignores_accents(typed, name):
     assert is_held_mail_found(typed, "x@a.example", by_words=True, from_header=f'"{name}" <x@a.example>')
 
 
+@pytest.mark.parametrize(
+    ("typed", "sender"),
+    [
+        ("jorg", "Jörg@a.example"),
+        ("jörg@a.example", "jorg@a.example"),
+        ("soren@", "søren@a.example"),
+        ("ann@bucher.example", "ann@bücher.example"),
+        ("bucher", "ann@xn--bcher-kva.example"),
+    ],
+)
+def test_all_searches_of_the_desk_ignore_accents(typed, sender):
+    assert [name for name, is_found in results_at_desk(typed, sender).items() if not is_found] == []
+    assert not any(results_at_desk("georg", sender).values())
+
+
 def test_api_search_treats_accented_and_tagged_addresses_as_distinct():
     for typed in ("änn@a.example", "ann+spam@a.example", "prvs=1234abcdef=ann@a.example"):
         assert not is_held_mail_found(typed, "ann@a.example", by_words=False)
