@@ -351,7 +351,7 @@ def test_status_suggests_starting_an_unreachable_observer_before_recovery() -> N
 
 def test_member_down_alarm_gives_one_step_and_points_to_the_status() -> None:
     assert remedies(sample_of(3), "id3")["member-down"] == (
-        f"if the node on mx3 is stopped, on mx3: {START}; for other cases, see `raftcluster status`"
+        f"on mx3: {START}, if it is stopped; for other cases, see `raftcluster status`"
     )
 
 

@@ -181,7 +181,10 @@ class Step:
         """Format the most likely alternative as the remedy of an alarm or error."""
         likeliest = self.alternatives[0]
         remedy = describe_commands(likeliest.commands)
-        if likeliest.conditions:
+        hosts = [each.host for each in likeliest.commands]
+        if [(each.code, [each.host]) for each in likeliest.conditions] == [("stopped", hosts)]:
+            remedy += ", if it is stopped"  # The only command has just named that host.
+        elif likeliest.conditions:
             remedy = f"if {' and '.join(map(str, likeliest.conditions))}, {remedy}"
         if likeliest.loss is not None:
             remedy += f", which loses {likeliest.loss.text}"

@@ -7,6 +7,7 @@ const REFRESH_MS = 2000;
 const BACKGROUND_MS = 30000; // The title of a hidden tab still tells the state.
 const TIMEOUT_MS = 10000;
 const EXPIRED = "This token has expired, was revoked, or is for another page. Each member’s status page has its own.";
+const WITHDRAWN = "This link has expired or was withdrawn. Ask the administrator for a new one.";
 const ELSEWHERE = "Trying again. The page of another member may work; its status needs a token from that host.";
 const LEVELS = ["ok", "warning", "critical"];
 const ABSENCES = {
@@ -54,6 +55,9 @@ function showSummary(own, members) {
   showHeadline(LEVELS[level], headline, detail + observing);
 }
 
+// A text of the node has its commands in backticks.
+const withCode = (text) => text.split(/`([^`]+)`/).map((part, n) => (n % 2 ? html("code", {}, part) : part));
+
 function showAlarms(members) {
   const advice = new Set(members.flatMap((each) => each.status?.warnings ?? []));
   const alarms = [...overview.alarms, ...[...advice].map((text) => ({ level: "advice", text }))];
@@ -67,7 +71,12 @@ function showAlarms(members) {
         "li",
         {},
         html("span", { class: `state ${level}` }, level),
-        html("div", {}, text, remedy && !covered.includes(code) ? html("p", {}, `Remedy: ${remedy}`) : ""),
+        html(
+          "div",
+          {},
+          ...withCode(text),
+          remedy && !covered.includes(code) ? html("p", {}, "Remedy: ", ...withCode(remedy)) : "",
+        ),
       ),
     ),
   );
@@ -164,7 +173,7 @@ function showView(part, session) {
   byId("sign-in").hidden = true;
   byId("pause").hidden = true;
   byId("controls").hidden = false;
-  part.openView(session, () => signOut(EXPIRED));
+  part.openView(session, () => signOut(WITHDRAWN));
 }
 
 // --- talking to the node
@@ -184,7 +193,8 @@ async function refresh() {
   } catch (error) {
     if (mine !== round) return;
     if (error instanceof Refused) {
-      return signOut(sessionStorage.getItem("token") ? EXPIRED : "");
+      const token = sessionStorage.getItem("token");
+      return signOut(partFor(token) ? WITHDRAWN : token ? EXPIRED : "");
     }
     const since = overview ? ` Below is the state of ${clock(overview.time)}.` : "";
     showHeadline("critical", "This node does not answer", ELSEWHERE + since);
@@ -223,6 +233,7 @@ function clear() {
 function signOut(reason) {
   clear();
   show("refusal", reason);
+  byId("sign-in-hint").hidden = reason === WITHDRAWN; // The holder of such a link has no shell.
   byId("sign-in").hidden = false;
   byId("token").focus();
 }
