@@ -118,6 +118,7 @@ class Desk:
         self._waiting_mail = WaitingMail(greylist.greylist, greylist.backend, recent)
         self._quarantine = quarantine.quarantine
         self._search_held = quarantine.backend.search
+        self._attachment = quarantine.backend.attachment
         self._status = status
         self._running = 0
         self._releases = threading.BoundedSemaphore(DESK_RELEASES)
@@ -131,6 +132,7 @@ class Desk:
             "headers": self._headers,
             "let-through": self._waiting_mail.let_through,
             "release": self._release,
+            "attempt": self._last_attempt,
         }
 
     async def answer(self, name: str, author: str, body: bytes) -> str:
@@ -156,6 +158,8 @@ class Desk:
             words = next(words for kind, words in _ERROR_MESSAGES.items() if isinstance(error, kind))
             if isinstance(error, Rejected):
                 raise Declined(words) from error
+            if isinstance(error, Claimed):  # This request has sent nothing, but the other one may have.
+                raise OutcomeUnknown(words) from error
             kinds = (Unavailable, Refusal, OutcomeUnknown, InProgress)
             raise next((kind for kind in kinds if isinstance(error, kind)), RaftclusterError)(words) from error
         finally:
@@ -255,10 +259,11 @@ class Desk:
     def _held_part(self, terms: Terms, after: str) -> _Part:
         page = self._search_held(terms, after, QUARANTINE_PAGE, "local")
         rows = list[Row]()
+        can_release = self._attachment.deliver is not None
         for message in page.messages:
             with suppress(UnknownMessage):
                 recipients = self._quarantine.show(message.id).recipients
-                rows += [_held_row(message, recipients[number - 1]) for number in message.numbers]
+                rows += [_held_row(message, recipients[number - 1], can_release) for number in message.numbers]
             if len(rows) >= DESK_ROWS and message is not page.messages[-1]:  # One mail can have a thousand rows.
                 return _Part(rows, message.id, page.progress, page.unread)
         return _Part(rows, page.next, page.progress, page.unread)
@@ -266,6 +271,11 @@ class Desk:
     def _headers(self, author: str, id: str) -> Row:
         headers = self._quarantine.headers(id)
         return {"text": "\n".join(readable(cut(f"{name}: {value}")) for name, value in headers)}
+
+    def _last_attempt(self, author: str, id: str, number: int) -> Row:
+        """Return a row's `attempt` as it is now. The page asks after a release that has not succeeded."""
+        recipients = self._quarantine.show(id).recipients
+        return {"attempt": next((_attempt(each) for each in recipients if each.number == number), None)}
 
     def _release(self, author: str, id: str, number: int, claims: int = 0, banned: bool = False) -> Row:
         """Release a mail, or return what the user must `confirm` first. The page then passes `claims` and `banned`."""
@@ -325,7 +335,7 @@ def _is_too_short(text: str) -> bool:
     return len(characters) < 3 and "W" not in map(unicodedata.east_asian_width, characters)
 
 
-def _held_row(message: FoundMessage, recipient: RecipientState) -> Row:
+def _held_row(message: FoundMessage, recipient: RecipientState, can_release: bool) -> Row:
     original = original_address(recipient.orcpt)
     is_done = recipient.state == "delivered"
     return {
@@ -346,6 +356,7 @@ def _held_row(message: FoundMessage, recipient: RecipientState) -> Row:
         "attempt": _attempt(recipient),
         "state": _released(recipient.author) if is_done else "",
         "is_done": is_done,
+        "can_release": can_release,
     }
 
 
@@ -353,7 +364,12 @@ def _attempt(recipient: RecipientState) -> Row | None:
     """Describe the last release, if it was started and is not known to have succeeded."""
     if not recipient.caution:
         return None
-    return {"caution": recipient.caution, "author": printable(recipient.author), "time": recipient.since}
+    return {
+        "caution": recipient.caution,
+        "author": printable(recipient.author),
+        "time": recipient.since,
+        "claims": recipient.claims,
+    }
 
 
 def _released(author: str) -> str:

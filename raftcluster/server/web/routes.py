@@ -161,6 +161,7 @@ class RouteHandler(RequestHandler):
                 self.set_header("WWW-Authenticate", "Bearer")
                 self._refuse(401, f"no valid token: run {_ISSUED_BY[route.scopes[0]]} on this host")
         except RaftclusterError as error:
+            self.set_header("X-Raftcluster-Error", error.code)  # The status does not say if a change may have happened.
             self._refuse(422 if is_post and isinstance(error, Rejected) else 503, str(error))
         except asyncio.CancelledError:  # The server is closing; Tornado would log this as an error.
             self._refuse(503, "the node stops")

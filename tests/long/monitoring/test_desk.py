@@ -239,7 +239,7 @@ def test_held_mail_can_be_released_in_bulk(
     held.first.get_by_role("checkbox").check()
     page.get_by_role("button", name="Release 3 selected").click()
     page.get_by_role("button", name="Release 3 mails").click()
-    expect(page.locator("#held-outcome")).to_have_text("2 of 3 released. 1 failed: see below.")
+    expect(page.locator("#held-outcome")).to_have_text("2 of 3 released. 1 not released: see below.")
     expect(held).to_contain_text(["Handed to the mail server for mo@", "for pia@", "no longer held", "Only the admin"])
     recipients = [line for each in smtp.taken[before:] for line in each.commands if line.startswith(b"RCPT")]
     assert recipients == [b"RCPT TO:<mo@example.org>", b"RCPT TO:<pia@example.org>"]
@@ -250,6 +250,94 @@ def test_held_mail_can_be_released_in_bulk(
     assert held.first.get_by_role("heading").bounding_box()["height"] < 60
     assert held.first.bounding_box()["height"] < 667 / 2
     assert_accessible(page)
+
+
+def release_selected(page: Page, mails: int, question: str = "") -> None:
+    page.get_by_role("button", name=f"Release {mails} selected").click()
+    expect(page.locator("#held-question")).to_contain_text(question)
+    page.get_by_role("button", name=f"Release {mails} mails").dblclick()
+
+
+def test_bulk_release_without_an_answer_is_uncertain(
+    page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hold(cluster.nodes[0].lmtp, "all@mute.example", ["ida@example.org", "jon@example.org"], "No answer")
+    sign_in(page, web, "ann")
+    held, _ = search(page, web, "mute.example", 2, 0)
+    before = len(smtp.taken)
+    monkeypatch.setitem(smtp.answers, ".", "")
+    for question in ("", "2 mails: A release was started"):
+        page.get_by_label("All shown").check()
+        release_selected(page, 2, question)
+        expect(page.locator("#held-outcome .warning")).to_have_text("2 uncertain: may have been released.")
+        expect(held.get_by_role("checkbox", checked=False)).to_have_count(2)
+        assert len(smtp.taken) == before + 2
+    assert_accessible(page)
+
+
+@pytest.mark.parametrize("searches_again", [False, True])
+def test_one_confirmation_releases_a_selection_after_an_outage(
+    page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer, searches_again: bool
+) -> None:
+    sender = f"all@outage{searches_again:d}.example"
+    hold(cluster.nodes[0].lmtp, sender, ["ida@example.org", "jon@example.org"], "Outage")
+    sign_in(page, web, "ann")
+    search(page, web, sender, 2, 0)
+    before = len(smtp.taken)
+    page.get_by_label("All shown").check()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(smtp.answers, "RCPT", "450 later")
+        release_selected(page, 2)
+        expect(page.locator("#held-outcome")).to_have_text("0 of 2 released. 2 not released: see below.")
+    if searches_again:
+        search(page, web, sender, 2, 0)
+        page.get_by_label("All shown").check()
+    release_selected(page, 2, "2 mails: A release has failed.")
+    expect(page.locator("#held-outcome")).to_have_text("2 of 2 released.")
+    recipients = [line for each in smtp.taken[before:] for line in each.commands if line.startswith(b"RCPT")]
+    assert recipients == [b"RCPT TO:<ida@example.org>", b"RCPT TO:<jon@example.org>"]
+
+
+def test_bulk_release_asks_about_an_attempt_that_its_question_did_not_name(
+    page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
+) -> None:
+    hold(cluster.nodes[0].lmtp, "all@stale.example", ["ida@example.org", "jon@example.org"], "Stale")
+    sign_in(page, web, "ann")
+    held, _ = search(page, web, "stale.example", 2, 0)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(smtp.answers, "RCPT", "450 later")
+        web.desk("release", id=web.desk("held", address="stale.example")["mails"][0]["id"], number=2)
+    before = len(smtp.taken)
+    held.first.get_by_role("button").dispatch_event("click", {"detail": 2})  # The rest of a double click elsewhere.
+    expect(held.first.get_by_role("status")).to_be_empty()
+    page.get_by_label("All shown").check()
+    release_selected(page, 2)
+    expect(page.locator("#held-outcome")).to_have_text("1 of 2 released. 1 to be confirmed below.")
+    expect(held.last.get_by_role("button", name="Release anyway")).to_be_visible()
+    assert len(smtp.taken) == before + 1
+
+
+def test_node_without_a_quarantine_offers_no_release(
+    page: Page, web: WebClient, cluster: ServedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second, _ = cluster.nodes
+    hold(second.lmtp, "a@example.net", ["fay@example.org"], "Elsewhere")
+    hold(second.lmtp, "a@example.net", ["gil@example.org"], "For another")
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(MailHost, "command", WebServed.command)
+            assert first.stop() == 0
+            first.start()
+        sign_in(page, web, "ann")
+        held, _ = search(page, web, "fay@", 1, 0)
+        expect(held).to_contain_text("Only a server with the quarantine")
+        expect(held.locator("button, input")).to_have_count(0)
+        expect(page.locator("#held-mails-note")).to_contain_text("has searched only their envelopes")
+        assert_accessible(page)
+    finally:
+        first.stop()
+        first.start()
+        eventually(cluster.settled_but_for_load)
 
 
 def test_bulk_release_can_be_stopped(page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer) -> None:
@@ -481,6 +569,8 @@ def test_failures_are_shown_as_readable_messages(page: Page, web: WebClient, clu
     first.start()
     web.control.revoke_web_tokens()
     held.get_by_role("button").click()
-    expect(page.get_by_role("alert")).to_contain_text("revoked")
+    expect(page.get_by_role("alert")).to_contain_text("was withdrawn. Ask the administrator")
+    expect(page.get_by_text("raftcluster web token")).to_be_hidden()
+    assert_accessible(page)
     assert "lee@" not in page.content()
     assert "Traceback" not in first.log()

@@ -32,7 +32,7 @@ from tests.support.web_client import WebClient, hold
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
-CALLS = ("session", "waiting", "held", "headers", "let-through", "release")
+CALLS = ("session", "waiting", "held", "headers", "let-through", "release", "attempt")
 
 
 @pytest.fixture(scope="module")
@@ -184,6 +184,7 @@ def test_help_desk_can_find_and_release_quarantined_mail(web: WebClient, smtp: S
     smtp.answers.clear()
     question = web.desk("release", id=row["id"], number=2)
     assert question["attempt"] == search_all(web, "held", "fay@")[0]["attempt"]
+    assert question["attempt"] == web.desk("attempt", id=row["id"], number=2)["attempt"]
     assert question["attempt"]["caution"].startswith("A release has failed")
     done = web.desk("release", id=row["id"], number=2, **question["confirm"])
     assert "Handed to the mail server for fay@example.org" in done["text"]
@@ -305,6 +306,11 @@ def test_recipient_search_includes_plus_addresses(service: Service, web: WebClie
     for typed in ("nora@example.org", "nora+shop@example.org", "nora+shop"):
         assert [each["recipient"] for each in search_all(web, "waiting", typed)] == ["nora+shop@example.org"]
     assert search_all(web, "waiting", "nor@example.org") == []
+
+
+def test_deferred_mail_is_found_without_its_accents(service: Service, web: WebClient) -> None:
+    check(service.node, "jörg@accents.example", "ole@example.org")
+    assert [each["logged_sender"] for each in search_all(web, "waiting", "jorg")] == ["jörg@accents.example"]
 
 
 def test_unicode_subject_is_shown_unchanged(web: WebClient, lmtp: int) -> None:

@@ -8,6 +8,7 @@ const BOT_ROWS = 1000; // Bots have their own limit, so that they do not end a s
 const CLIENT_KINDS = ["server", "unknown", "bot"];
 const NAME_CHARACTERS = 60; // A longer name in a From header is cut, so that it cannot push the address out of sight.
 const NO_ANSWER = "The server does not answer. Search again in a minute to see where the mail is.";
+const UNREAD = "This server cannot read the headers of some mails, so it has searched only their envelopes.";
 const SPF_MEANINGS = {
   fail: "the sender’s domain does not allow this computer to send its mail",
   softfail: "the sender’s domain does not expect its mail from this computer",
@@ -21,13 +22,13 @@ const LISTS = {
   waiting: { makeRow: waitingRow, label: "Let through", done: "let through", warning: "Each sender passes for a day." },
 };
 
-// This maps the checkbox of a row to a function that does what its button does, and resolves to true if that worked.
-const actions = new WeakMap();
+// This maps the checkbox of a row to its `mail`, and to `act`, which does what the row's button does. That resolves to
+// "done", "failed" (certainly not done), "uncertain" or "asks" (not tried, because it needs a confirmation).
+const controls = new WeakMap();
 // While the selected mails of a list are worked off, this maps the list to the controller that stops it.
 const runs = new Map();
 // This maps a list to the number of mails that its last question was about.
 const askedAbout = new Map();
-const recipientOf = new WeakMap();
 
 let onRefused;
 let search = new AbortController();
@@ -37,13 +38,14 @@ const exactMoment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium
 const isBot = (mail) => mail.client_kind === "bot";
 const failsSpf = ({ spf }) => spf === "fail" || spf === "softfail";
 const isBroken = (error) => ["TypeError", "SyntaxError", "TimeoutError"].includes(error.name);
+const isUncertain = (error) => ["outcome-unknown", "in-progress"].includes(error.code);
 
 async function call(name, values, signal) {
   try {
     return JSON.parse(await ask(`desk/${name}`, { values, signal }));
   } catch (error) {
     if (error instanceof Refused) onRefused();
-    throw isBroken(error) ? new Error(NO_ANSWER) : error;
+    throw isBroken(error) ? Object.assign(new Error(NO_ANSWER), { code: "outcome-unknown" }) : error;
   }
 }
 
@@ -53,11 +55,13 @@ async function call(name, values, signal) {
 // With a `caution`, the row cannot be selected, and its button shows that text and asks before it acts.
 function row(list, mail, { heading = "", addresses, facts, request, caution, more = [] }) {
   const outcome = html("p", { role: "status", tabindex: -1 });
+  const note = html("p", { class: "attempt warning" }, mail.attempt ? attemptText(mail.attempt) : "");
   const choice = html("div", { class: "choice" });
   const action = html("div", { class: "action" });
   if (mail.state) action.append(html("span", { class: mail.is_done ? "ok" : "" }, mail.state));
-  else if (request) addControls(list, mail, request, caution, { choice, action, outcome });
+  else if (request) addControls(list, mail, request, caution, { choice, action, outcome, note });
   else if (mail.malware) action.append("Only the administrator can release it");
+  else action.append("Only a server with the quarantine can release it");
   const terms = addresses.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, addressText(value))]);
   return html(
     "li",
@@ -67,54 +71,71 @@ function row(list, mail, { heading = "", addresses, facts, request, caution, mor
     html("div", { class: "facts" }, ...facts),
     action,
     outcome,
+    note,
     ...more,
   );
 }
 
-function addControls(list, mail, [name, values], caution, { choice, action, outcome }) {
+function addControls(list, mail, [name, values], caution, { choice, action, outcome, note }) {
   const { label } = LISTS[list];
   const which = `from ${mail.from_header || envelopeSender(mail)} to ${mail.recipient}`;
   const box = html("input", { type: "checkbox", "aria-label": `Select: ${which}` });
-  const isGuarded = caution || mail.attempt || mail.banned;
-  const button = html("button", { "aria-label": `${label}: ${which}` }, isGuarded ? `${label}…` : label);
+  const button = html("button", { "aria-label": `${label}: ${which}` });
   const confirm = (question, then) => askFirst(question, `${label} anyway`, button, outcome, then);
-  const act = async (confirmed) => {
+  const say = (level, text) => {
+    outcome.className = level;
+    outcome.textContent = text;
+  };
+  const showAttempt = (attempt) => {
+    const isGuarded = caution || attempt || mail.banned;
+    mail.attempt = attempt;
+    note.textContent = attempt ? attemptText(attempt) : "";
+    button.className = isGuarded ? "guarded" : "";
+    button.textContent = isGuarded ? `${label}…` : label;
+  };
+  const send = async (confirmed) => {
     button.ariaDisabled = true;
-    outcome.className = "";
-    outcome.textContent = "One moment…";
+    say("", "One moment…");
     try {
       const done = await call(name, { ...values, ...confirmed });
       // The server decides whether a release needs a confirmation, because the row may be out of date.
       if (done.confirm) {
-        button.ariaDisabled = false;
+        if (done.attempt?.claims !== mail.attempt?.claims || done.confirm.banned) box.checked = false;
+        showAttempt(done.attempt);
         confirm(releaseQuestion(done), () => act(done.confirm));
-        return false;
+        return "asks";
       }
-      outcome.className = "ok";
-      outcome.textContent = done.text;
+      say("ok", done.text);
       if (document.activeElement === button) outcome.focus();
       button.replaceWith(html("span", { class: "ok" }, done.state));
       box.remove();
-      action.parentNode.querySelector(".attempt")?.remove();
-      return true;
+      note.remove();
+      return "done";
     } catch (error) {
-      outcome.className = "critical";
-      outcome.textContent = error.message;
-      button.ariaDisabled = false;
-      return false;
+      // Only a mail that has certainly not been sent stays selected for the next try.
+      if (isUncertain(error)) box.checked = false;
+      say(isUncertain(error) ? "warning" : "critical", error.message);
+      if (list === "held" && error.message !== NO_ANSWER)
+        showAttempt((await call("attempt", values).catch(() => mail)).attempt);
+      return isUncertain(error) ? "uncertain" : "failed";
     } finally {
+      button.ariaDisabled = !button.isConnected;
       showSelection(list);
     }
   };
-  let attempt;
-  actions.set(box, () => (attempt = button.ariaDisabled === "true" ? attempt : act()));
-  recipientOf.set(box, mail.recipient.toLowerCase());
+  // A bulk release joins the request that a click has begun.
+  let request;
+  const act = (confirmed) => (request = button.ariaDisabled === "true" ? request : send(confirmed));
+  controls.set(box, { mail, act });
+  showAttempt(mail.attempt);
   action.append(button);
-  button.onclick = caution ? () => button.ariaDisabled === "true" || confirm(caution, act) : actions.get(box);
-  if (isGuarded) {
-    button.className = "guarded";
-    return;
-  }
+  button.onclick = ({ detail: clicks }) => {
+    // A question vanishes at the first click of a double click, so the second may hit the button of any row.
+    if (clicks > 1 || button.ariaDisabled === "true") return;
+    if (caution) confirm(caution, act);
+    else act();
+  };
+  if (caution || mail.banned) return;
   box.onchange = () => showSelection(list);
   choice.append(html("label", {}, box));
 }
@@ -182,8 +203,8 @@ function heldRow(mail) {
       html("small", {}, `at ${mail.node}, ${Math.ceil(mail.size / 1000)} kB`),
       html("small", { class: "why" }, html("b", {}, "Why: "), html("bdi", {}, mail.why || noReason)),
     ],
-    request: mail.malware ? null : ["release", { id: mail.id, number: mail.number }],
-    more: [mail.attempt ? html("p", { class: "attempt warning" }, attemptText(mail.attempt)) : "", headers],
+    request: mail.malware || mail.can_release === false ? null : ["release", { id: mail.id, number: mail.number }],
+    more: [headers],
   });
 }
 
@@ -264,36 +285,47 @@ function askAboutSelected(list) {
   const chosen = selected(list);
   if (!chosen.length) return;
   const { label, warning } = LISTS[list];
-  const recipients = [...new Set(chosen.map((box) => recipientOf.get(box)))];
+  const mails = chosen.map((box) => controls.get(box).mail);
+  const recipients = [...new Set(mails.map((mail) => mail.recipient.toLowerCase()))];
   const whom = recipients.length > 1 ? `${recipients.length} different recipients` : recipients[0];
   const what = `${label} ${count(chosen.length, "mail")}`;
-  const act = () => actOn(list, chosen);
+  const attempts = mails.map((mail) => mail.attempt).filter(Boolean);
+  const earlier = [...Map.groupBy(attempts, (attempt) => attempt.caution)].map(
+    ([caution, some]) => `\n${count(some.length, "mail")}: ${caution}`,
+  );
+  // The consent covers the attempts that the question names. The server asks again about any later one.
+  const consents = new Map(chosen.map((box, n) => [box, mails[n].attempt && { claims: mails[n].attempt.claims }]));
+  const question = `${what} to ${whom}? ${warning}${earlier.join("")}`;
   askedAbout.set(list, chosen.length);
-  askFirst(`${what} to ${whom}? ${warning}`, what, byId(`${list}-act`), byId(`${list}-question`), act);
+  askFirst(question, what, byId(`${list}-act`), byId(`${list}-question`), () => actOn(list, consents));
 }
 
-// The mails are taken one by one, so each row shows its own outcome. Those that fail stay selected.
-async function actOn(list, chosen) {
+// The mails are taken one by one, so each row shows its own outcome.
+async function actOn(list, consents) {
   const run = new AbortController();
   const { signal: searchSignal } = search;
   const say = (level, text) => searchSignal.aborted || show(`${list}-outcome`, html("span", { class: level }, text));
-  let done = 0;
-  let failed = 0;
+  const outcomes = { done: 0, failed: 0, uncertain: 0, asks: 0 };
+  let tried = 0;
   runs.set(list, run);
-  for (const box of chosen) {
+  for (const [box, consent] of consents) {
     if (run.signal.aborted || searchSignal.aborted) break;
     if (!box.checked) continue;
-    say("", `${done + failed + 1} of ${chosen.length}…`);
+    say("", `${++tried} of ${consents.size}…`);
     showSelection(list);
-    if (await actions.get(box)()) done++;
-    else failed++;
+    outcomes[await controls.get(box).act(consent)]++;
   }
   runs.delete(list);
-  const left = chosen.length - done - failed;
-  const sentences = [`${done} of ${chosen.length} ${LISTS[list].done}.`];
-  if (failed) sentences.push(`${failed} failed: see below.`);
-  if (left) sentences.push(`${left} not tried.`);
-  say(failed ? "critical" : "ok", sentences.join(" "));
+  const { done, failed, uncertain, asks } = outcomes;
+  const sentences = [
+    // With uncertain outcomes, "0 of 2 released" would claim that none has arrived.
+    [done || !uncertain, `${done} of ${consents.size} ${LISTS[list].done}.`],
+    [uncertain, `${uncertain} uncertain: may have been ${LISTS[list].done}.`],
+    [failed, `${failed} not ${LISTS[list].done}: see below.`],
+    [asks, `${asks} to be confirmed below.`],
+    [consents.size - tried, `${consents.size - tried} not tried.`],
+  ].flatMap(([applies, sentence]) => (applies ? [sentence] : []));
+  say(failed ? "critical" : uncertain || asks ? "warning" : "ok", sentences.join(" "));
   showSelection(list);
 }
 
@@ -384,8 +416,7 @@ async function find(list, terms, signal, state) {
       progress.hidden = false;
       note("", `Searching… ${Math.floor(100 * part.progress)} %`);
     } while (state.after && others() < enough.others && bots() < enough.bots);
-    const unread = state.unread ? "This server cannot read the headers of some mails; try the recipient alone." : "";
-    const warning = `${part.warning} ${unread}`.trim();
+    const warning = `${part.warning} ${state.unread ? UNREAD : ""}`.trim();
     note(warning ? "warning" : "", `${summary(terms, mails(), !state.after)} ${warning}`);
   } catch (error) {
     if (signal.aborted) return;

@@ -58,5 +58,6 @@ export async function ask(path, { signal, values, seconds = 60 } = {}) {
   if ([401, 403].includes(response.status)) throw new Refused(text);
   // The node explains a failure in plain text. Anything else is a proxy's page, and counts as no answer, as in `fetch`.
   const isExplained = text.trim() && response.headers.get("Content-Type")?.startsWith("text/plain");
-  throw isExplained ? new Error(text) : new TypeError(`status ${response.status}`);
+  if (!isExplained) throw new TypeError(`status ${response.status}`);
+  throw Object.assign(new Error(text), { code: response.headers.get("X-Raftcluster-Error") });
 }
