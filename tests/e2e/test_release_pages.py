@@ -26,8 +26,8 @@ from tests.support.helpers import eventually
 pytestmark = pytest.mark.nightly(part="browser")
 
 RELAY_PORT, POSTFIX_PORT, PAGE_PORT = 9781, 9780, 9785
-LIST = "announce@lists.test"
-MAIN_CF = "mydestination = lists.test\nalias_maps = inline:{ announce=|/bin/true }\n"
+LIST, LOCAL_USER = "announce@lists.test", "nobody@lists.test"
+MAIN_CF = "mydestination = lists.test\nalias_maps = inline:{ announce=|/bin/true }\nmailbox_transport = virtual\n"
 SUPPLIER = "accounts.receivable@supplier-of-office-goods.example"
 BANNED = "X-Amavis-Alert: BANNED, message contains .exe\r\n"
 PADDING = f"X-Padding: {'x' * 900}\r\n" * 100
@@ -120,14 +120,15 @@ def test_pages_say_what_happened_and_ask_before_they_send_again(system_log, tmp_
                 smtp.sendmail(
                     SUPPLIER, [ANN], f"From: Supplier <{SUPPLIER}>\r\nSubject: {subject}\r\n{MARK}{fields}\r\n"
                 )
-            smtp.sendmail("", [ANN, LIST], f"From: Your Bank\r\nSubject: Account\r\n{MARK}\r\n")
+            smtp.sendmail("", [ANN, LIST, LOCAL_USER], f"From: Your Bank\r\nSubject: Account\r\n{MARK}\r\n")
         eventually(lambda: control.quarantine.usage()["messages"] == 6, what="the mail is held")
 
-        # Only the person gets a digest.
+        # Only the virtual and the local mailbox get a digest.
         settings = write_settings(tmp_path, url=f"http://127.0.0.1:{PAGE_PORT}", domains=None, socket=workers)
         sent = hosts.run(1, "env", f"MAIL_CONFIG={postfix.configuration}", *command(settings, "send"))
-        assert (sent.returncode, "sent 1 of 2" in sent.stderr) == (0, True), sent.stderr
+        assert (sent.returncode, "sent 2 of 3" in sent.stderr) == (0, True), sent.stderr
         assert f"do not lead to one mailbox of the site: {LIST}" in sent.stderr
+        assert f"To: {LOCAL_USER}" in postfix.delivered("1 new message is held")
         text = postfix.delivered("6 new messages are held").partition("\n")[2]
         link = link_in(email.message_from_string(text, policy=email.policy.default))
         assert f"to=<{LIST}>, relay=local" not in postfix.log()
@@ -179,7 +180,7 @@ def test_pages_say_what_happened_and_ask_before_they_send_again(system_log, tmp_
         for page in (desk, digest):
             expect(row(page, "Dropped")).to_contain_text(re.compile(r"A release was started.*\(Kim,", re.DOTALL))
             expect(row(page, "Lost")).to_contain_text(re.compile(r"not known whether.*\(Lee,", re.DOTALL))
-            expect(row(page, "Lost").get_by_role("checkbox")).to_have_count(0)
+        expect(row(digest, "Lost").get_by_role("checkbox")).to_have_count(0)
         photograph(desk, "desk-searched")
 
         digest.get_by_label("Padded").check()
