@@ -89,7 +89,7 @@ UNFINISHED: Final = "the round is not finished, and the next run continues it"
 OUTCOMES: Final = {
     "released": "Released to your mailbox.",
     "unknown": "Perhaps released. Wait two minutes, and look in your mailbox before you send it again.",
-    "attempted": "Not sent again, because somebody else has tried to release it. See the note below.",
+    "attempted": "Not sent, because somebody else may have released it. See the note below.",
     "later": "Not released. Try again in a few minutes, and ask your administrator if that fails too.",
     "refused": "Not released, because the mail server has refused it or cannot read it. Ask your administrator.",
     "dangerous": "Not released, because it contains malware or a forbidden attachment.",
