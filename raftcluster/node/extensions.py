@@ -15,6 +15,7 @@ from raftcluster.errors import Rejected, Unavailable
 from raftcluster.events.audit import AuditTrail
 from raftcluster.extension import BuiltInContext, CheckCounts, ExtendedNode, Extension, Histogram, Metric, StreamService
 from raftcluster.internal.machines.feature_gate import GatedMachine
+from raftcluster.internal.retries.cluster_numbers import LEFT_CLUSTER, MERGED_CLUSTER
 from raftcluster.node import hook_answers
 from raftcluster.node.alarms.catalogue import KINDS
 from raftcluster.node.hook import Hook, is_in_hook
@@ -29,7 +30,7 @@ It receives the result and the keys that are already in use, and returns the val
 """
 
 _STATUS_KEYS: Final = frozenset(NodeStatus.__annotations__)
-_WORKER_FACTS: Final = ("id", "minor", "name", "version", PROVISIONAL)
+_WORKER_FACTS: Final = ("id", "minor", "name", "version", PROVISIONAL, LEFT_CLUSTER, MERGED_CLUSTER)
 _ALARM_CODES: Final = frozenset(code for code, kind in KINDS.items() if kind.is_reserved) | {"extension"}
 """Reserved alarm codes. Members react to these alarms, so an application's extension must not raise them."""
 

@@ -15,6 +15,7 @@ PURE_MODULES = (
     "raftcluster.errors",
     "raftcluster.internal.limits",
     "raftcluster.internal.utf8",
+    "raftcluster.internal.retries.issuers",
     "raftcluster.codec",
     "raftcluster.internal.machines.all_rows",
     "raftcluster.machine",

@@ -96,6 +96,7 @@ class LocalNode:
         self._extensions = Extensions([self._mail.files, self._mail.greylist, self._mail.quarantine], self)
         self._extensions._is_running = True
         parts = dict.fromkeys(each.name for each in fields(NodeBackend)) | {
+            "metadata": {},
             "api": self,
             "config_backend": backend_of(self.config),
             "destruction": self.teardown,

@@ -5,6 +5,8 @@ gives the cluster a new id. A position in a stream, a lease's token or a registe
 something else. Code that remembers such a thing keeps a `ClusterBinding` with it, and makes the calls that rely on it
 under that binding. They are never sent to a node of another cluster, and raise `FellBehind` instead.
 
+`cluster_numbers` does the same for the numbers that a program keeps.
+
 A node in this process never changes its cluster, so its calls ignore bindings.
 """
 
@@ -12,7 +14,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
 from functools import wraps
-from typing import Final
+from typing import Any, Final, cast
 
 from raftcluster.internal.waiting.cursors import FellBehind
 
@@ -42,7 +44,7 @@ def in_one_cluster[**P, T](work: Callable[P, T]) -> Callable[P, T]:
             with suppress(FellBehind), ClusterBinding().active():
                 return work(*arguments, **named)
 
-    repeated.__kwdefaults__ = work.__kwdefaults__
+    cast(Any, repeated).__kwdefaults__ = work.__kwdefaults__  # `to_async` and `draws_one_id` read them.
     return repeated
 
 

@@ -39,6 +39,7 @@ async def complete(
     """
     refuse_waiting()
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
     outcome: asyncio.Future[tuple[Any, RaftclusterError | None]] = loop.create_future()
 
     def resolve(value: Any, error: RaftclusterError | None) -> None:

@@ -663,7 +663,7 @@ def _execute(
     removed = list(decision["removed"])
     about = {**node, "cluster_id": info.cluster_id, "cluster": info.name, "founder": me}
     if left:
-        about[LEFT] = {"event_id": left, "members": removed}
+        about[LEFT] = {"event_id": left, "members": removed, "cluster_id": former.cluster_id}
         for field_name in ("recovered_from", "restored_from", JOINED_WITH, TWO_HOSTS):
             about.pop(field_name, None)
         for file in (STATEMENT, REMOVED):

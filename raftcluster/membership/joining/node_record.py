@@ -24,7 +24,10 @@ REPLACED_SUFFIX: Final = ".replaced.json"
 TWO_HOSTS: Final = "two_hosts"
 """Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
 LEFT: Final = "left"
-"""Field of node.json after leaving a cluster with the data: the "event_id", and the other "members" by name."""
+"""Field of node.json after leaving a cluster with the data: the "event_id", and the other "members" by name.
+
+Since 4.0, it also has the former "cluster_id".
+"""
 SUCCEEDS: Final = "succeeds"
 """Field of node.json with the id of the host's former cluster, if none of that cluster's records were lost on the way.
 
