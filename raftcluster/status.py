@@ -355,7 +355,7 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     two_hosts: str
     """In a cluster of two voters, a note on what one host can still do if the other fails. Otherwise empty."""
     may_stop: NotRequired[bool]
-    """True if the cluster keeps its quorum when this node stops now.
+    """True if the cluster keeps its quorum when this node stops now, or if the node is its only member.
 
     One of two voters may stop only if it then gives up its vote, as `serve` and a `Service` do by default.
     """

@@ -22,6 +22,13 @@ def test_no_voter_of_four_may_stop_while_one_is_down() -> None:
         eventually(lambda: answers(cluster, 0, 1, 2, 3) == {True})
 
 
+def test_host_may_stop_once_it_is_the_only_member() -> None:
+    with Cluster(2, mail=False) as cluster:
+        assert answers(cluster, 0) == {False}
+        cluster[0].members.remove(cluster[1].name)
+        eventually(lambda: answers(cluster, 0) == {True})
+
+
 def test_one_of_two_voters_may_stop_only_if_it_gives_up_its_vote() -> None:
     with Cluster(2, mail=False) as cluster:
         assert answers(cluster, 0, 1) == {False}

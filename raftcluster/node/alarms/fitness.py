@@ -40,6 +40,8 @@ def may_stop(status: NodeStatus, *, gives_up_vote: bool) -> bool:
     voters = status["voters"]
     if status["id"] not in voters:
         return bool(status["members"])  # Without the tables, the node does not know the voters yet.
+    if len(status["members"]) == 1:
+        return True  # No other host depends on this one.
     unready = {row["subject"] for row in status["cluster_alarms"] if kind_of(row["code"]).unready}
     others = sum(
         row["linked"] and row["name"] not in unready and (row["trails_by"] or 0) <= READY_ENTRIES
