@@ -18,6 +18,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.system.directory_owner import RAN_AS_ROOT, hand_over
 from raftcluster.internal.system.file_status import exists, is_socket, is_symlink
+from raftcluster.internal.system.volumes import mount_points
 from raftcluster.storage.directory import (
     BEFORE,
     EVENTS,
@@ -61,8 +62,9 @@ def check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying
     """
     if old.get("firewall"):
         Nft().ruleset()
+    mounted = mount_points()  # On an overlay, `os.path.ismount` may take any file for a mount point.
     for entry in _member_data(directory.path, staying):
-        if os.path.ismount(entry) or (is_symlink(entry) and os.path.isdir(entry)):
+        if str(entry.parent.resolve() / entry.name) in mounted or (is_symlink(entry) and os.path.isdir(entry)):
             raise StorageRefusal(
                 f"{entry.name} is a mount point or a link, and cannot be set aside",
                 subject=str(entry),
