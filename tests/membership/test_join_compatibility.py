@@ -75,6 +75,12 @@ def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> part
             LinkRefused,
         ),
         (
+            {"schema": {**{each.name: each.schema for each in all_machines()}, "greylist": 0}},
+            {},
+            ["older release", "greylist", "there, 0 here", "upgrade this host first"],
+            LinkRefused,
+        ),
+        (
             {},
             {"SCHEMA": 99},
             [f"the cluster's tables have version {SCHEMA}", "this node's 99", f"only version {SCHEMA} may join"],
@@ -87,7 +93,7 @@ def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> part
             Rejected,
         ),
     ],
-    ids=["product", "protocol", "machines", "machine's version", "schema", "realm"],
+    ids=["product", "protocol", "machines", "machine's version", "older release", "schema", "realm"],
 )
 def test_incompatible_join_error_shows_the_mismatch_and_allowed_values(
     cluster: ServedCluster,

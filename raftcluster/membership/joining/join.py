@@ -305,7 +305,19 @@ def _connect(
     check_member_version(greeting)
     offered = offer(has_mail(greeting), field(greeting, "schema", dict))
     hello = {"product": product, "schema": dict(offered.schema), "migrating": targets(checked(offered.features))}
-    return greeting, offered, *_dial(address, listen[0], greeting["root"], token, hello, progress)
+    try:
+        return greeting, offered, *_dial(address, listen[0], greeting["root"], token, hello, progress)
+    except Refused as error:
+        if error.reason != "schema" or not _is_older(offered.schema, greeting["schema"]):
+            raise
+        text = f"this host runs an older release of the product than the cluster; {error.answer}"
+        raise Refused("schema", text, subject=error.subject, remedy="upgrade this host first") from error
+
+
+def _is_older(ours: Mapping[str, int], theirs: Mapping[str, Value]) -> bool:
+    """Return True if the cluster has a later schema of some state machine of ours, and an earlier one of none."""
+    steps = [schema - ours[name] for name, schema in theirs.items() if name in ours and isinstance(schema, int)]
+    return any(steps) and min(steps) >= 0
 
 
 @contextmanager
