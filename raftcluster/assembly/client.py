@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from raftcluster.assembly.remote_node import RemoteNode, RemotePart
 from raftcluster.calls.protocol import ANSWER_SECONDS
 from raftcluster.calls.remote_stream import RemoteIteration
-from raftcluster.calls.socket_clients import ControlClient
+from raftcluster.calls.socket_clients import ControlClient, LastingControlClient
 
 if TYPE_CHECKING:
     from raftcluster.assembly.remote_cluster import ClusterHost
@@ -54,7 +54,7 @@ class Client(RemoteNode):
             timeout: The timeout in seconds for each call of the first kind that is not given a deadline.
             on_unavailable: As for `Worker`.
         """
-        super().__init__(ControlClient(path, timeout, self._on_fork), on_unavailable)
+        super().__init__(ControlClient(LastingControlClient(path, None, None, self._on_fork), timeout), on_unavailable)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Let another process create a client of the same node."""

@@ -33,7 +33,11 @@ def choose_socket(control: str) -> str:
 
     A path whose file name is not `CONTROL` is returned unchanged.
     """
+    return next((each for each in sockets_beside(control) if os.access(each, os.W_OK, effective_ids=True)), control)
+
+
+def sockets_beside(control: str) -> list[str]:
+    """Return the sockets among which `choose_socket` chooses, the most privileged first."""
     if Path(control).name != CONTROL:
-        return control
-    paths = [control, *(str(group_socket(Path(control).parent, right)) for right in RIGHTS)]
-    return next((each for each in paths if os.access(each, os.W_OK, effective_ids=True)), control)
+        return [control]
+    return [control, *(str(group_socket(Path(control).parent, right)) for right in RIGHTS)]

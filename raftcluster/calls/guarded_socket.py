@@ -54,6 +54,11 @@ class GuardedSocket:
         return cls(socket)
 
     @classmethod
+    def adopt(cls, descriptor: int) -> GuardedSocket:
+        """Return a socket that takes over `descriptor`."""
+        return cls(_socket.socket(fileno=descriptor))
+
+    @classmethod
     def pair(cls) -> tuple[GuardedSocket, GuardedSocket]:
         """Return two sockets that are connected to each other. Raises `OSError`."""
         first, second = _socket.socketpair()

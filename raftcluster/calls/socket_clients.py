@@ -108,7 +108,7 @@ class LastingClient(StreamClient):
         )
 
 
-class _LastingControlClient(LastingClient):
+class LastingControlClient(LastingClient):
     """The lasting connection of a `Client`."""
 
     _handle = "client"
@@ -124,9 +124,9 @@ class _LastingControlClient(LastingClient):
 class ControlClient(StreamClient):
     """Makes calls on connections to the control socket that last only while they are in use, and never retries one."""
 
-    def __init__(self, path: str | os.PathLike[str], timeout: float, on_fork: Callable[[bool], None]) -> None:
-        self._lasting = _LastingControlClient(path, None, None, on_fork)
-        super().__init__(path, timeout, self._lasting.postponements)
+    def __init__(self, lasting: LastingClient, timeout: float) -> None:
+        super().__init__(lasting.path, timeout, lasting.postponements)
+        self._lasting = lasting
         self.restart_seconds = limits.RESTART_SECONDS
         """How long a call waits for a service that restarts its node, even beyond its timeout."""
         self._forget_connections()

@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from raftcluster.errors import RaftclusterError
@@ -17,6 +18,7 @@ from raftcluster.hosts.discovery.host_checks import Checked, check
 from raftcluster.hosts.discovery.provider import Inquiry
 from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.discovery.survey import survey
+from raftcluster.hosts.logging_in import answering_prompts, trust_new_keys
 from raftcluster.hosts.preflight import checks
 from raftcluster.hosts.preflight.checks import Report
 from raftcluster.hosts.remote.facts import HostFacts, query
@@ -127,7 +129,8 @@ def browse(
         MixedRealms: The hosts are in different trust realms. The error names the hosts that differ.
         Refusal, MissingPrivilege, Unavailable: A provider named in `Wanted.providers` failed.
     """
-    return look_at(wanted, login or Login(), realm, str(directory), product)[0]
+    with answering_prompts(login) as prepared:
+        return look_at(wanted, prepared, realm, str(directory), product)[0]
 
 
 def examine(
@@ -152,12 +155,12 @@ def examine(
         BadHost: A name is malformed. This is a `Refusal`.
         Refusal, MissingPrivilege, Unavailable: A provider named in `Wanted.providers` failed.
     """
-    login = login or Login()
-    checked, here = look_at(wanted, login, realm, str(directory), product, strict=False)
     port = wanted.port if isinstance(wanted, Wanted) else PORT
-    return checks.examine(
-        checked, lambda each: shell_of(each, login), here, login=login, directory=str(directory), port=port
-    )
+    with answering_prompts(login) as prepared:
+        checked, here = look_at(wanted, prepared, realm, str(directory), product, strict=False)
+        return checks.examine(
+            checked, lambda each: shell_of(each, prepared), here, login=prepared, directory=str(directory), port=port
+        )
 
 
 def look_at(
@@ -169,13 +172,12 @@ def look_at(
     *,
     strict: bool = True,
     include_members: bool = False,
-    password: str = "",
 ) -> tuple[Checked, HostFacts | None]:
     """Inspect hosts like `browse`, and return the result together with the local host's facts.
 
     If `strict` is false, unresolvable names and mixed realms are reported in the result rather than raised. If
-    `include_members` is true, the local host and the cluster's members are not skipped. If a `password` is given, the
-    hosts are queried as root through sudo.
+    `include_members` is true, the local host and the cluster's members are not skipped. If `login` has a password,
+    the hosts are queried as root through sudo.
     """
     search = wanted if isinstance(wanted, Wanted) else Wanted(wanted)
     sightings = named_hosts.hosts(to_names(search.hosts))
@@ -190,25 +192,29 @@ def look_at(
     if hosts:
         with suppress(RaftclusterError):  # a host without a shell has no node either
             here = query(LocalShell(), directory)
-    checked = check(
+    check_hosts = partial(
+        check,
         hosts,
-        lambda each: shell_of(each, login, password),
+        lambda each: shell_of(each, login),
         None if include_members else here,
         directory=directory,
         product=product,
         realm=realm,
         strict=strict,
     )
+    checked = check_hosts()
+    if [each for each in checked.hosts if trust_new_keys(each.candidate, login, each.failure)]:
+        checked = check_hosts()
     others = [
         (each.name, "this host" if each.here else "a past member") for each in found.candidates if each not in usable
     ]
     return replace(checked, remarks=found.remarks, left_out=(*others, *checked.left_out)), here
 
 
-def shell_of(candidate: Candidate, login: Login, password: str = "") -> Shell:
-    """Return a `Shell` for `candidate`, over SSH unless it is the local host. With a `password`, it uses sudo."""
+def shell_of(candidate: Candidate, login: Login) -> Shell:
+    """Return a `Shell` for `candidate`, over SSH unless it is the local host. With a password, it uses sudo."""
     shell = LocalShell() if candidate.here else ssh_to(candidate, login)
-    return Sudo(shell, password) if password else shell
+    return Sudo(shell, login.password) if login.password else shell
 
 
 def known_hosts() -> list[str]:

@@ -1,49 +1,19 @@
 """`raftcluster.ssh` at a real sshd: host keys, passwords, sudo, files, and `examine` after a product's installation."""
 
 import sys
-import textwrap
 from collections.abc import Iterator
 
 import pytest
 
 from tests.e2e.daemons import ssh
-from tests.e2e.site import KEYS, PASSWORD, USER, SshSite, bare
-
-PRELUDE = f"""
-import hashlib, logging, os, sys
-from dataclasses import replace
-from pathlib import Path
-import raftcluster
-
-logging.basicConfig(level=logging.DEBUG)
-password = input()
-by_password = raftcluster.Login("{USER}", known_hosts=Path("{KEYS}/known_hosts"))
-as_root = replace(by_password, user="root", identity=Path("{KEYS}/id"))
-
-def failure(call, *arguments, **options):
-    try:
-        call(*arguments, **options)
-    except raftcluster.RaftclusterError as error:
-        return f"{{type(error).__name__}}: {{error.message}}"
-    raise AssertionError("it did not fail")
-
-def log_in(*arguments, **options):
-    with raftcluster.ssh(*arguments, **options):
-        pass
-"""
+from tests.e2e.site import KEYS, USER, SshSite, bare
+from tests.e2e.ssh_programs import run
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshSite]:
     with bare(tmp_path_factory.mktemp("connection"), 1, 1) as found:
         yield found
-
-
-def run(site: SshSite, program: str) -> None:
-    """Run a program with assertions on the administrator's host."""
-    done = site.admin.run(sys.executable, "-c", PRELUDE + textwrap.dedent(program), stdin=PASSWORD)
-    assert done.returncode == 0, done.stderr
-    assert PASSWORD not in done.stdout + done.stderr
 
 
 def test_files_and_commands_work_with_a_password_and_sudo(site: SshSite) -> None:
@@ -65,8 +35,43 @@ def test_files_and_commands_work_with_a_password_and_sudo(site: SshSite) -> None
             assert failure(host.run, "echo broken >&2; exit 3") == "PushFailed: mx1.test: broken"
             assert host.run("exit 3", check=False).returncode == 3
             assert failure(host.put, "/root/none").startswith("Refusal: none cannot be read")
-            assert failure(host.put, "/root").startswith("Refusal: root cannot be read")
             assert failure(host.run, []).startswith("Rejected")
+        """,
+    )
+
+
+def test_folder_is_copied_with_all_that_it_holds(site: SshSite) -> None:
+    run(
+        site,
+        f"""
+        Path("/root/release/wheels").mkdir(0o750, parents=True)
+        Path("/root/release/wheels/a b.whl").write_text("wheel")
+        with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+            assert host.put("/root/release") == host.put("/root/release/") == "/home/{USER}/release"
+            assert host.run("stat -c %a release/wheels; cat release/wheels/*").stdout == "750\\nwheel"
+            host.run(["mkdir", "/tmp/release"])
+            assert "File exists" in failure(host.put, "/root/release", "/tmp", root=True)
+            Path("/root/release/loop").symlink_to(".")
+            assert failure(host.put, "/root/release").startswith("Refusal: loop cannot be read")
+        """,
+    )
+
+
+def test_one_login_has_the_password_and_the_acceptance_for_every_call(site: SshSite) -> None:
+    run(
+        site,
+        """
+        def first_contact(name):
+            return replace(by_password, known_hosts=Path(name), password=password, accept=lambda host, keys: keys)
+
+        report = raftcluster.examine(["mx1.test"], login=first_contact("/root/examine"))
+        outcomes = {row.check.name: row.outcome for row in report.rows}
+        assert [outcomes[name] for name in ("SSH", "PRIVILEGE")] == ["passed"] * 2, report.rows
+        assert raftcluster.browse(["mx1.test"], login=first_contact("/root/browse")).hosts[0].failure is None
+        assert raftcluster.uninstall(["mx1.test"], raftcluster.Way(first_contact("/root/way"))).error is None
+        with raftcluster.ssh("mx1.test", first_contact("/root/ssh")) as host:
+            assert host.run(["id", "-un"], root=True).stdout == "root\\n"
+        print(first_contact("/root/ssh"))
         """,
     )
 

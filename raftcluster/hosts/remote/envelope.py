@@ -16,6 +16,12 @@ from raftcluster.hosts.remote.shell import CommandResult
 OPENER: Final = """sh -c 'IFS= read -r line && eval "$line"'"""
 
 
+def exec_line(command: Sequence[str]) -> str:
+    """Return a script of one line that replaces the shell with `command`."""
+    words = shlex.join(command).replace("\n", """'"$nl"'""")
+    return f"nl=$(echo; echo .); nl=${{nl%.}}; exec {words}"
+
+
 @dataclass(frozen=True, slots=True)
 class CommandEnvelope:
     """A wrapper around one command that lets us extract its result from the output of a login session."""
@@ -27,9 +33,8 @@ class CommandEnvelope:
     @property
     def line(self) -> str:
         """The line to send to the standard input of `OPENER`."""
-        words = shlex.join(self.command).replace("\n", """'"$nl"'""")
         marks = f"echo {self.mark}; echo {self.mark} >&2"
-        return f"nl=$(echo; echo .); nl=${{nl%.}}; {marks}; (exec {words}); code=$?; {marks}; exit $code\n"
+        return f"{marks}; ({exec_line(self.command)}); code=$?; {marks}; exit $code\n"
 
     def has_begun(self, session: CommandResult) -> bool:
         return f"{self.mark}\n" in session.out + session.err

@@ -101,18 +101,21 @@ class Sudo:
 
         Raises `MissingPrivilege` if sudo is not installed or rejects the password.
         """
-        with self._lock:
-            if self._access is None:
-                self._access = self._find_access()
-        prefix, preamble = self._access
+        prefix, preamble = self.access()
         return self._shell.run([*prefix, *command], preamble + stdin, seconds)
 
     def start(self, command: Sequence[str]) -> RunningCommand:
         """Start a command like `Shell.start`, without sudo. No command that is started this way needs root."""
         return self._shell.start(command)
 
-    def _find_access(self) -> tuple[list[str], str]:
+    def access(self) -> tuple[list[str], str]:
         """Return the command prefix for running a command as root, and the text to prepend to its standard input."""
+        with self._lock:
+            if self._access is None:
+                self._access = self._find_access()
+            return self._access
+
+    def _find_access(self) -> tuple[list[str], str]:
         kind = self._shell.run(["sh", "-s"], _ACCESS).out.strip()
         if kind == "root":
             return [], ""

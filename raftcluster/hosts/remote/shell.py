@@ -81,7 +81,7 @@ class RunningCommand:
         Raises:
             Refusal: The command cannot be started.
         """
-        self._process = _start(command, subprocess.DEVNULL, env)
+        self._process = start_process(command, subprocess.DEVNULL, env)
         self._name = command[0]
         self._buffer = b""
         self._mark = mark
@@ -149,7 +149,7 @@ def run(command: Sequence[str], stdin: str, seconds: float, env: Mapping[str, st
         Refusal: The command cannot be started.
         Unavailable: The command did not finish within `seconds`, or printed more than `OUTPUT_BYTES` to one stream.
     """
-    with _start(command, subprocess.PIPE, env) as process:
+    with start_process(command, subprocess.PIPE, env) as process:
         try:
             out, err = _exchange(process, command[0], stdin.encode(), time.monotonic() + seconds)
             return CommandResult(process.wait(seconds), out.decode(errors="replace"), err.decode(errors="replace"))
@@ -159,9 +159,12 @@ def run(command: Sequence[str], stdin: str, seconds: float, env: Mapping[str, st
             process.kill()
 
 
-def _start(command: Sequence[str], stderr: int, env: Mapping[str, str] | None) -> subprocess.Popen[bytes]:
+def start_process(command: Sequence[str], stderr: int, env: Mapping[str, str] | None) -> subprocess.Popen[bytes]:
+    """Start a local command with unbuffered pipes for its input and output. Raises `Refusal` if that fails."""
     try:
-        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, env=env)
+        return subprocess.Popen(
+            command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, env=env
+        )
     except OSError as error:
         name = command[0]
         raise Refusal(f"{name} did not run: {error}", subject=name, remedy=f"install {name}") from error

@@ -10,19 +10,20 @@ import os
 import re
 import secrets
 import shlex
+import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import PushFailed, RaftclusterError, Unavailable
 from raftcluster.events.catalogue import printable
-from raftcluster.hosts.remote.envelope import OPENER, CommandEnvelope
+from raftcluster.hosts.remote.envelope import OPENER, CommandEnvelope, exec_line
 from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, OTHER_FILE_REMEDY, PORT, HostKey, known_as, parse_keys, scan
-from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, run
+from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, run, start_process
 
 CONNECT_SECONDS: Final = 10
 OR_ASK_PASS: Final = " # or use the password: give --ask-pass to setup or push"
@@ -54,6 +55,7 @@ _PATTERNS: Final = {
     r"host key is known|Host key verification failed": Failure.KEY_UNKNOWN,
     r"Permission denied \(|Too many authentication failures|No supported authentication": Failure.ACCOUNT,
     r"Connection (refused|timed out|closed|reset)|No route to host|is unreachable|banner exchange": Failure.UNREACHABLE,
+    r"closed by remote host|server \S+ not responding": Failure.UNREACHABLE,
     r"(?m)^(ssh|kex_exchange|Bad |Load key|command-line|Unable to negotiate)": Failure.OTHER,
 }
 """Patterns that classify ssh's error output. The first match wins."""
@@ -90,9 +92,17 @@ class SshFailed(Unavailable):
         self.is_before_login = is_before_login
 
 
+AcceptKeys = Callable[[str, Sequence[HostKey]], Sequence[HostKey]]
+
+
+def accept_no_key(host: str, keys: Sequence[HostKey]) -> Sequence[HostKey]:
+    """Trust none of the keys of an unknown host."""
+    return ()
+
+
 @dataclass(frozen=True, slots=True)
 class Login:
-    """SSH login options, applied to all hosts."""
+    """How to log in to hosts over SSH, for `ssh`, `examine`, `browse` and `Way`."""
 
     user: str = ""
     """The account to log in to. If empty, ssh's default is used. A host given as `USER@HOST` overrides it."""
@@ -103,9 +113,15 @@ class Login:
     known_hosts: Path | None = None
     """The only known_hosts file to use. If None, the user's and the system's files are used."""
     askpass: Path | None = None
-    """The program that answers ssh's password prompt. If None, logins that need a password fail.
+    """A program that answers ssh's password prompt, if there is no `password`."""
+    password: str = field(default="", repr=False, kw_only=True)
+    """The account's password, for ssh and for sudo. It travels only through pipes."""
+    accept: Callable[[str, Sequence[HostKey]], Sequence[HostKey]] = field(
+        default=accept_no_key, repr=False, kw_only=True
+    )
+    """Callback that receives the name and keys of a host unknown to ssh, and returns the keys to trust.
 
-    `setup` and the other functions that accept a `Way` provide such a program if `Way.password` is set.
+    The returned keys are added to known_hosts. By default, no key is trusted. A changed key is always refused.
     """
 
 
@@ -189,6 +205,23 @@ class Ssh:
     def start(self, command: Sequence[str]) -> RunningCommand:
         envelope = CommandEnvelope(command, secrets.token_hex(16))
         return RunningCommand(self.command_line(), self._environment(), stdin=envelope.line, mark=envelope.mark)
+
+    def attach(self, command: Sequence[str], stdin: str, stderr: IO[bytes]) -> subprocess.Popen[bytes]:
+        """Start a command whose input and output are the pipes of the returned ssh process, and write `stdin` to it.
+
+        The output of the account's startup files comes first. If the command ends too early, ask `error_of` why.
+        """
+        process = start_process(self.command_line(), stderr.fileno(), self._environment())
+        assert process.stdin is not None
+        with suppress(BrokenPipeError):
+            process.stdin.write(f"{exec_line(command)}\n{stdin}".encode())
+        return process
+
+    def error_of(self, session: CommandResult) -> RaftclusterError:
+        """Return the error for a session of `attach` that has failed."""
+        if session.status == _SSH_ERROR_STATUS:
+            return self._error(session.err)
+        return PushFailed(f"{self.host}: {session.complaint}", subject=self.host)
 
     def route(self) -> SshRoute:
         """Return the route to the host according to `ssh -G`.

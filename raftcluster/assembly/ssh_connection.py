@@ -1,43 +1,73 @@
-"""`ssh`, the public connection to one host, and the steps of logging in that it shares with `setup`."""
+"""`ssh`, the public connection to one host: its commands, its files and its node."""
 
 import base64
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import replace
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Final
 
+from raftcluster.assembly.client import Client
+from raftcluster.assembly.ssh_client import SshClient
 from raftcluster.errors import OutcomeUnknown, PushFailed, Refusal, Unavailable
 from raftcluster.hosts.discovery import named_hosts
-from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.discovery.provider import Inquiry
 from raftcluster.hosts.discovery.ssh_config import ssh_to
 from raftcluster.hosts.discovery.survey import survey
+from raftcluster.hosts.logging_in import answering_prompts, trust_new_keys
 from raftcluster.hosts.remote import hostkeys
 from raftcluster.hosts.remote.hostkeys import HostKey
-from raftcluster.hosts.remote.passwords import Askpass, Sudo
+from raftcluster.hosts.remote.passwords import Sudo
 from raftcluster.hosts.remote.shell import CommandResult, Shell
-from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
+from raftcluster.hosts.remote.ssh import Login, Ssh, SshFailed, accept_no_key
+from raftcluster.hosts.remote.tunnel import Tunnel
 from raftcluster.hosts.script_files import read_script
+from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, check_utf8, invalid, read_limited
-from raftcluster.internal.limits import MIB
 from raftcluster.storage.directory import open_file
 
 DEADLINE: Final = 300.0
 """The default timeout of a command or a copy, which is enough to install a package."""
-FILE_BYTES: Final = 512 * MIB
+FILE_BYTES: Final = 512 * limits.MIB
 """Maximum size of a file for `put`, which holds it in memory."""
 _PUT: Final = read_script("put.sh")
+_PUT_FOLDER: Final = read_script("put_folder.sh")
 
 
 class SshConnection:
     """A host that `ssh` has logged in to. Its methods block, and may be called from any thread."""
 
-    def __init__(self, shell: Shell, password: str) -> None:
+    def __init__(self, shell: Ssh, clients: ExitStack) -> None:
         self._shell = shell
-        self._root_shell = Sudo(shell, password)
+        self._root_shell = Sudo(shell, shell.login.password)
+        self._clients = clients
+
+    def client(self, directory: str | os.PathLike[str], *, root: bool = False) -> Client:
+        """Return a `Client` of the host's node, which is closed at the end of the `with` block of `ssh`.
+
+            there = host.client("/var/lib/gateway/data", root=True)
+            there.cluster.join(client.cluster.invite(there.name))
+
+        Its calls have their usual results and errors, and the rights of the account. They travel in an SSH session,
+        for which the host needs `perl` or `python3`. A call that has not been sent waits up to 30 s for a node or a
+        host that is starting, and then raises `NotRunning` or `Unavailable`.
+
+        The files of `backup`, `cluster.request_certificate` and `cluster.import_bundle` are on this host. The folder
+        of `backups.schedule`, and the paths in results, are on the other one. The client cannot be pickled.
+
+        Args:
+            directory: The node's data directory on the host.
+            root: If true, the calls have the rights of root, as for `run`.
+        """
+        directory = os.fspath(directory)
+        check_utf8(directory=directory)
+        shell = self._shell
+        new_tunnel = partial(Tunnel, shell, self._root_shell if root else None, directory, limits.RESTART_SECONDS)
+        # Clients with the same name share their undelivered mail log entries, and two ports may lead to two hosts.
+        name = hostkeys.known_as(shell.host, shell.login.port or hostkeys.PORT)
+        return self._clients.enter_context(SshClient(f"{name}:{directory}", new_tunnel))
 
     def run(
         self,
@@ -89,16 +119,16 @@ class SshConnection:
         root: bool = False,
         deadline: float = DEADLINE,
     ) -> str:
-        """Copy a local file to the host with its permissions, and return the absolute path of the copy.
+        """Copy a local file or folder to the host with its permissions, and return the absolute path of the copy.
 
-        The copy appears whole or not at all. If it replaces a file, it keeps that file's owner, group and ACL, and
+        Each file appears whole or not at all. If it replaces a file, it keeps that file's owner, group and ACL, and
         gets only the permissions that both files have. It fails if the account may not give it that owner and group.
 
         Args:
-            file: The local file, of at most 512 MiB.
+            file: The local file, of at most 512 MiB, or a folder of such files. Links to files are followed.
             target: The path of the copy, or an existing directory for it. It is relative to the account's home.
             root: If true, root writes the copy, and owns it if it is new.
-            deadline: The timeout in seconds.
+            deadline: The timeout in seconds, for each file.
 
         Raises:
             Refusal: The local file cannot be read.
@@ -106,14 +136,25 @@ class SshConnection:
             RaftclusterError: The copy cannot be written, for one of the reasons listed under `run`.
         """
         path = Path(file)
-        try:
-            with open_file(path) as opened:
-                mode = os.fstat(opened.fileno()).st_mode & 0o777
-                content = read_limited(opened, FILE_BYTES, "let the host download it", path.name)
-        except OSError as error:
-            text = f"{path.name} cannot be read: {error.strerror}"
-            raise Refusal(text, subject=str(path), remedy=f"check the file {path}") from error
-        command = ["sh", "-c", _PUT, "sh", os.fspath(target), path.name, str(len(content)), f"{mode:o}"]
+        if os.path.isdir(path):
+            return self._put_folder(path, os.fspath(target), root, deadline)
+        return self._put_file(path, os.fspath(target), root, deadline)
+
+    def _put_folder(self, path: Path, target: str, root: bool, deadline: float) -> str:
+        with _reading(path):
+            mode = path.stat().st_mode & 0o777 | 0o700  # The owner must be able to fill the copy.
+            entries = [(each, each.is_dir(follow_symlinks=False)) for each in sorted(path.iterdir())]
+        command = ["sh", "-c", _PUT_FOLDER, "sh", target, Path(os.path.abspath(path)).name, f"{mode:o}"]
+        copy = self.run(command, root=root, deadline=deadline).stdout.removesuffix("\n")
+        for each, is_folder in entries:
+            (self._put_folder if is_folder else self._put_file)(each, copy, root, deadline)
+        return copy
+
+    def _put_file(self, path: Path, target: str, root: bool, deadline: float) -> str:
+        with _reading(path), open_file(path) as opened:
+            mode = os.fstat(opened.fileno()).st_mode & 0o777
+            content = read_limited(opened, FILE_BYTES, "let the host download it", path.name)
+        command = ["sh", "-c", _PUT, "sh", target, path.name, str(len(content)), f"{mode:o}"]
         done = self.run(command, root=root, stdin=base64.encodebytes(content).decode(), deadline=deadline)
         return done.stdout.removesuffix("\n")
 
@@ -124,9 +165,9 @@ def ssh(
     login: Login | None = None,
     *,
     password: str = "",
-    accept: Callable[[str, Sequence[HostKey]], Sequence[HostKey]] = lambda host, keys: (),
+    accept: Callable[[str, Sequence[HostKey]], Sequence[HostKey]] = accept_no_key,
 ) -> Iterator[SshConnection]:
-    """Log in to a host as `setup` does, and provide a connection that copies files and runs commands.
+    """Log in to a host as `setup` does, and provide a connection to its commands, its files and its node.
 
         with raftcluster.ssh("mx2.example.org", raftcluster.Login(user="admin")) as host:
             package = host.put("gateway.deb")
@@ -135,58 +176,36 @@ def ssh(
     Args:
         host: The host, in the syntax of `Wanted.hosts`.
         login: SSH login options. The default is `Login()`.
-        password: The account's password for ssh and for sudo, as in `Way`. It travels only through pipes.
-        accept: Chooses the keys to trust if ssh does not know the host, as in `Way`. By default, no key is trusted.
+        password, accept: If given, they replace those of `login`.
 
     Raises:
         Unavailable: The login failed, or the host's key is unknown or has changed.
         BadHost: The name is malformed. This is a `Refusal`.
         PushFailed: The account's shell runs no commands.
     """
-    with answering_prompts(login or Login(), password) as prepared:
+    with answering_prompts(login, password, accept) as prepared, ExitStack() as clients:
         found = survey(Inquiry(), only=(), typed=named_hosts.hosts([host]), tried=False, login=prepared)
         (candidate,) = found.candidates
         shell = ssh_to(candidate, prepared)
         try:
             result = shell.run(["true"], "", DEADLINE)
         except SshFailed as error:
-            if not trust_new_keys(candidate, prepared, error, accept):
+            if not trust_new_keys(candidate, prepared, error):
                 raise
             result = shell.run(["true"], "", DEADLINE)
         _check_status(shell, result)
-        yield SshConnection(shell, password)
+        yield SshConnection(shell, clients)
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        text = f"{path.name} cannot be read: {error.strerror}"
+        raise Refusal(text, subject=str(path), remedy=f"check the file {path}") from error
 
 
 def _check_status(shell: Shell, result: CommandResult) -> None:
     if result.status != 0:
         raise PushFailed(f"{shell.host}: {result.complaint}", subject=shell.host)
-
-
-@contextmanager
-def answering_prompts(login: Login, password: str) -> Iterator[Login]:
-    """Provide a copy of `login` that gives ssh the password, if there is one."""
-    if not password:
-        yield login
-        return
-    with Askpass(password) as askpass:
-        yield replace(login, askpass=askpass.path)
-
-
-def trust_new_keys(
-    candidate: Candidate,
-    login: Login,
-    error: Exception | None,
-    accept: Callable[[str, Sequence[HostKey]], Sequence[HostKey]],
-) -> bool:
-    """If `error` says that ssh does not know the host, add the keys that `accept` chooses to known_hosts.
-
-    Returns whether any were added. A key that has changed is never offered.
-    """
-    if not (isinstance(error, SshFailed) and error.failure is Failure.KEY_UNKNOWN):
-        return False
-    shell = ssh_to(candidate, login)
-    keys = accept(candidate.name, shell.presented_keys())
-    if keys:
-        route = shell.route()
-        hostkeys.pin(route.known_hosts.expanduser(), route.key_name, keys)
-    return bool(keys)
