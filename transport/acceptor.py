@@ -13,6 +13,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of
 from raftcluster.transport import handshake
 from raftcluster.transport.handshake import JOIN, MEMBERS, RAFT, SNAPSHOT, STATUS, VERIFY
+from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import LOGGER, RefusalCounter, Refused
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.stream import TlsStream
@@ -56,6 +57,8 @@ class Acceptor:
         self._check_instance = check_instance
         self.handlers: Handlers = {}
         """Handlers by kind. Must be set before the first connection. A kind without a handler is refused."""
+        self.caller: Address | None = None
+        """See `Links.take_caller`."""
         self._trust = trust
         self._refusals = refusals
         self._on_link = on_link
@@ -173,6 +176,9 @@ class Acceptor:
         if isinstance(theirs, dict) and theirs.get("kind") != JOIN and theirs.get("kind") in (*MEMBERS, *self.handlers):
             raise Refused("certificate-required", f"a {theirs['kind']!r} connection needs a certificate")
         stream.greeting = handshake.check_hello(ours, theirs, (JOIN,) if JOIN in self.handlers else ())
+        if type(port := theirs.get(handshake.PORT)) is int and 0 < port < 65_536:
+            self.caller = (host_of(stream.address), port)
+            raise ConnectionAbortedError("a member has only left its address")
         return JOIN
 
     def _hello_to_joiner(self) -> dict[str, Value]:

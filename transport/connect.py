@@ -6,6 +6,7 @@ The `origin` argument is the preferred source host, which is normally the host t
 
 import time
 from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
@@ -48,14 +49,19 @@ def dial_member(
 def _check_cluster(trust: Trust, address: Address, origin: str, resolve: Resolve | None) -> None:
     """Ask a peer with an untrusted root for its cluster id, in order to give a clearer error than "untrusted".
 
-    Raises `Refused` if the peer belongs to another cluster, or to none.
+    Raises `Refused` if the peer belongs to another cluster, or to none. Otherwise it has missed a generation, and may
+    know none of the present members, so it is told this node's port. It can ask for its readmission there.
     """
     try:
         stream = _dial(address, origin, tls.unverified(), resolve=resolve)
     except Unavailable, Rejected, Refusal:
         return
     theirs = stream.greeting.get("cluster")
-    stream.close()
+    with closing(stream), suppress(OSError, Unavailable):
+        ours = trust.hello(JOIN)
+        if theirs == trust.cluster_id and handshake.PORT in stream.greeting:  # A node of 3.0 would expect a join.
+            about = {name: ours[name] for name in ("product", "schema", handshake.PORT) if name in ours}
+            stream.send(handshake.hello(trust.cluster_id, JOIN, about))
     if theirs == handshake.NO_CLUSTER:
         raise Refused(
             "untrusted", f"{sockets.text(address)} has an empty data directory", subject=sockets.text(address)

@@ -188,6 +188,9 @@ class Links(Protocol):
     def describe(self, about: Mapping[str, Value]) -> None:
         """Update the given fields of the hello, for new connections."""
 
+    def take_caller(self) -> Address | None:
+        """Return, once, the address of the last host that claimed to be a member with another root. It is unproven."""
+
     def set_unhurried(self, peers: Collection[str]) -> None:
         """Set the peers whose links are not urgent. Their dials are staggered; all others are dialed immediately."""
 

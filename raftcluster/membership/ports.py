@@ -33,6 +33,9 @@ class Voters(Protocol):
 class LocalMember(Protocol):
     """What this node knows about the members beyond the replicated tables."""
 
+    has_firewall: bool
+    """Whether this node has firewall rules, which admit only the hosts that it knows."""
+
     def invited_addresses(self, name: str) -> list[str] | None:
         """Resolve an invited host's name for the firewall rules. Return None if this node has no such rules."""
 

@@ -99,7 +99,7 @@ class NodeMembership:
         self._extensions = extensions
         self._auditor = auditor
         self._catching_up = catching_up
-        self._has_firewall = bool(metadata.get("firewall"))
+        self.has_firewall = bool(metadata.get("firewall"))
         self._listed_observers = roster.observers if roster else frozenset[str]()
 
         divisibles = [kind for kind in extensions.recorded_files if isinstance(kind, Divisible)]
@@ -296,7 +296,7 @@ class NodeMembership:
         return read_running(self._replication.runtime, self._replication.machines, self._extensions)
 
     def invited_addresses(self, name: str) -> list[str] | None:
-        return sockets.addresses(name) if self._has_firewall else None
+        return sockets.addresses(name) if self.has_firewall else None
 
     def stored_chain(self) -> Sequence[ManifestLink]:
         return self._replication.keystore.readable_chain()

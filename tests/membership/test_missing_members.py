@@ -106,6 +106,37 @@ def test_host_joins_while_a_voter_is_down_and_the_voter_returns(
             eventually(lambda: returned.config.get("written", consistency="local") == "while mx2 was down", SECONDS)
 
 
+def test_absent_voter_finds_its_cluster_although_all_members_that_it_knew_are_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (generations, decisions):
+        monkeypatch.setattr(module, "COLLECT_TIMEOUT_MS", 2_000)
+    monkeypatch.setattr(decisions, "READMISSION_DELAY", 0.5)
+    with Cluster(tmp_path, 3) as cluster:
+        first = cluster.nodes[0]
+        cluster.stop(2)
+        eventually(lambda: len(first._mesh.links()) == 1, SECONDS)
+        how: dict[str, Any] = {"address": first._mesh.address, "node": "mx3", "token": first.members.invite("mx3")}
+        raftcluster.join(tmp_path / "new", listen=("127.0.0.1", free_ports(1)[0]), **how)
+        with raftcluster.Node.open(tmp_path / "new", nameservers=None, outlet=None) as new:
+            eventually(lambda: new.id in read(new).chain_voters() and read(new).pending is None, SECONDS)
+            eventually(lambda: [each.role for each in new.members.list()].count("voter") == 3, SECONDS)
+            eventually(lambda: len(new._replica.journal.voters()) == 3, SECONDS)
+            new.members.remove("mx0", wait_s=SECONDS)
+            cluster.stop(0)
+
+            with monkeypatch.context() as patch:  # Behind a firewall, the absent member would not hear from mx3.
+                patch.setattr(new.members._node, "has_firewall", True)
+                with pytest.raises(TryAgain, match="mx2 is down, and knows no member but mx1") as caught:
+                    new.members.remove("mx1")
+            assert caught.value.remedy == "start mx2 first, or remove it if it is gone for good"
+
+            new.members.remove("mx1", wait_s=SECONDS)
+            cluster.stop(1)
+            cluster.start(2, ready_seconds=0)
+            eventually(lambda: new.members.get("mx2").role == "voter", SECONDS)
+
+
 @pytest.mark.parametrize("by_files", [False, pytest.param(True, marks=pytest.mark.nightly)])
 def test_host_joins_although_a_voter_fails_at_that_moment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, by_files: bool

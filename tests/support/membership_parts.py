@@ -41,6 +41,7 @@ class BareNode:
 
     def __init__(self, names: Mapping[str, list[str]] | None = None) -> None:
         self._names = names
+        self.has_firewall = names is not None
 
     def invited_addresses(self, name: str) -> list[str] | None:
         return None if self._names is None else self._names.get(name, [])

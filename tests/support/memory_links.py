@@ -160,6 +160,8 @@ class MemoryMesh:
 
     def describe(self, about: Mapping[str, object]) -> None: ...
 
+    def take_caller(self) -> None: ...
+
     def set_unhurried(self, peers: Collection[str]) -> None:
         """Do nothing, because these links are not dialled."""
 

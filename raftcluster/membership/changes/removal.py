@@ -40,7 +40,7 @@ from raftcluster.internal.error_classes import OTHER_CASES, try_again
 from raftcluster.internal.machines.confinement import has_strict_guarantees
 from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
-from raftcluster.membership.state.records import Member, rejected
+from raftcluster.membership.state.records import Generation, Member, rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
 from raftcluster.membership.trust.generations import (
     RETIRE_TIMEOUT_MS,
@@ -162,6 +162,23 @@ def check_no_other_removal(view: ClusterView, node_id: str) -> None:
     """Raise `TryAgain` if a member other than `node_id` is being removed."""
     if view.removing not in ("", node_id):
         raise being_removed(view.members[view.removing].name)
+
+
+def check_way_back(view: ClusterView, generations: Sequence[Generation], up: Collection[str], member: Member) -> None:
+    """Raise `TryAgain` if `member` is the last one that an absent member knows, and could ask for its readmission."""
+    current = [each for each in view.live().values() if not each.asleep_since]
+    for absent in view.live().values():
+        if absent.node_id in up or absent.node_id == member.node_id or not absent.generation:
+            continue
+        met = {node_id for each in generations if absent.node_id in each.switched for node_id in each.holders()}
+        known = {each.node_id for each in current if each.node_id in met or each.joined_at <= absent.joined_at}
+        if known - {absent.node_id} == {member.node_id}:
+            raise try_again(
+                "member-down",
+                f"{absent.name} is down, and knows no member but {member.name}, so it could not find the cluster again",
+                subject=absent.name,
+                remedy=f"start {absent.name} first, or remove it if it is gone for good",
+            )
 
 
 def is_removable_partner(view: ClusterView, voters: Collection[str], node_id: str) -> bool:

@@ -593,6 +593,8 @@ class Reconciler(Background):
             peers = [peer for peer in known if peer.node_id not in observers]
             if others := [peer for peer in known if peer.node_id in observers]:
                 peers.append(secrets.choice(others))
+            if caller := self._links.take_caller():  # All the members that this node knows may be gone.
+                peers.append(Peer("", caller, frozenset()))
             trust = self._readmission.attempt(peers, self._trust.presented, is_leaving=is_leaving)
         except Removed as error:
             log.warning("%s: stopping this node", error.message)
