@@ -35,7 +35,7 @@ def dismantle(confirm: str | None, *, every_node: bool, dry_run: bool, app: str 
         raise
     finish(event_id, app)
     if missing := teardown_watch.unconfirmed_members(path, event_id):
-        fail(teardown_watch.unreached_error(missing, event_id))
+        fail(teardown_watch.undivided_error(missing, event_id))
 
 
 def leave(confirm: str | None, *, dry_run: bool, app: str | None, reason: str) -> None:

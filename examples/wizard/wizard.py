@@ -143,11 +143,14 @@ class Wizard:
             messages += page.messages
         return {each.id: each.sender.decode(errors="replace") for each in messages}
 
-    def release(self, message: str) -> None:
-        """Deliver a held message to those of its recipients that do not have it yet."""
+    def release(self, message: str, confirm: str = "") -> str:
+        """Deliver a held message to the recipients that lack it. Without `confirm`, return any caution instead."""
         for recipient in self._client.quarantine.show(message).recipients:
+            if recipient.caution and not confirm:
+                return recipient.caution
             with suppress(raftcluster.AlreadyDelivered):
-                self._client.quarantine.release(message, recipient.number)
+                self._client.quarantine.release(message, recipient.number, expect_claims=recipient.claims)
+        return ""
 
 
 def run(folder: Path, arguments: list[str]) -> None:

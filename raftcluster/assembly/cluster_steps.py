@@ -31,7 +31,7 @@ from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import exchange, keeping_data
 from raftcluster.lifecycle.destruction import QUORUM_SECONDS, check_confirmed
 from raftcluster.lifecycle.progress_log import log_progress
-from raftcluster.lifecycle.teardown_watch import TEARDOWN_SECONDS, unreached_error
+from raftcluster.lifecycle.teardown_watch import TEARDOWN_SECONDS, undivided_error
 from raftcluster.membership.api import MEMBER_CHANGE_TIMEOUT, check_note
 from raftcluster.membership.changes.removal import check_no_other_removal
 from raftcluster.membership.joining import join as joining
@@ -236,7 +236,7 @@ class ClusterSteps:
                 raise InProgress(text, subject=confirm, remedy="repeat the step")
             seen = change_counts["cluster"]
         if missing := self._directory.uninformed_hosts():
-            raise unreached_error(missing, event_id)
+            raise undivided_error(missing, event_id)
 
     def _commit_dismantling(self, confirm: str, reason: str, author: str) -> str:
         return self._node.api.destroy(confirm, every_node=True, keep_data=True, reason=reason, author=author)

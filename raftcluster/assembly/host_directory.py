@@ -144,7 +144,8 @@ class HostDirectory:
 
     def may_be_asked_for_tombstone(self) -> bool:
         """Return True if a member that has missed the dismantling may still return. The node may be running."""
-        return bool(self.uninformed_hosts() and former_hosts(DataDirectory.look(self.path)))
+        others = set(self.uninformed_hosts()) - {leaving.read_node(self.path)["name"]}
+        return bool(others and former_hosts(DataDirectory.look(self.path)))
 
     # ---- Leaving and joining
 

@@ -141,8 +141,8 @@ class ClusterHost(ApiPart):
         The arguments and errors are those of `destroy` with `keep_data`.
 
         Raises:
-            Incomplete: The cluster has ended, but the members that the message names were not reached. This host keeps
-                its port open, so that they learn of the end when they return.
+            Incomplete: The cluster has ended, but the members that the message names were not reached, and may have
+                copies of held mail and jobs. This host keeps its port open, so that they learn of the end.
         """
         self._client.call("cluster.dismantle", confirm=confirm, reason=reason, author=author)
 

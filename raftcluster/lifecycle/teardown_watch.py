@@ -145,7 +145,7 @@ def unconfirmed_members(directory: Path, event_id: str) -> list[str]:
         found = [each["fields"] for each in read_events(directory) if each["event"] == "members-not-heard"]
     except Refusal, OSError:
         return []
-    return [name for fields in found if fields["event_id"] == event_id for name in fields["members"]]
+    return sorted({name for fields in found if fields["event_id"] == event_id for name in fields["members"]})
 
 
 def advice_if_unsigned(*, keep_software: bool) -> str:
@@ -158,6 +158,17 @@ def unreached_steps(*, keep_software: bool = False) -> list[Step]:
     return other_steps(
         "is down, and learns of this only if a node runs on another of these hosts when it returns; "
         f"otherwise, on that host, {clearing_advice(this_host_command(None, keep_software=keep_software))}"
+    )
+
+
+def undivided_error(names: Sequence[str], event_id: str) -> Incomplete:
+    """Return the error for a dismantling that the members `names` have not confirmed."""
+    return Incomplete(
+        "the cluster has ended, but these hosts were not reached in time, and may have held mail and jobs that "
+        f"another host has too: {', '.join(names)}",
+        subject=event_id,
+        remedy="start their nodes, which then go on alone and ask before they release such mail; only if one still "
+        f"waits for its cluster, run {this_host_command(None)} --keep-data there",
     )
 
 

@@ -10,6 +10,7 @@ __lazy_modules__ = [
 ]
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from raftcluster.codec import Value
@@ -20,6 +21,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.retries.commitment import Parts
+from raftcluster.lifecycle.backup.online import write_checkpoint
 from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.forming.inviter import Inviter
 from raftcluster.lifecycle.forming.roster import Roster
@@ -128,7 +130,14 @@ class NodeMembership:
         # The reconcilers bring this node's keys, voters and firewall in line with the members' table.
         software = installed_software.prefix_for(directory.path)
         self._destruction_recorder = DestructionRecorder(
-            directory, keystore, host.id, storage.recorder, system_log.sync, software, divisibles
+            directory,
+            keystore,
+            host.id,
+            storage.recorder,
+            system_log.sync,
+            software,
+            divisibles,
+            partial(write_checkpoint, host),
         )
         self.reconciler = Reconciler(
             host,

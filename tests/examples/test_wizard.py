@@ -107,6 +107,4 @@ def test_kill_in_every_step_loses_and_duplicates_nothing(tmp_path, number, failp
         site.remove(mx3, mx1, kill=failpoint if failpoint in LEAVING else "")
         site.dismantle(mx1, victim=site.hosts[number % 2], kill=failpoint)
         site.join(mx2, mx3, kill=third)
-        # If the restart takes longer than the other host waits, the victim counts as down, and keeps its copies.
-        was_down = any("members-not-heard" in each.log.read_text() for each in site.hosts)
-        assert max(site.release_all().values()) <= (2 if was_down else 1)
+        assert set(site.release_all().values()) == {1}

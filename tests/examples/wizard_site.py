@@ -293,9 +293,15 @@ class Site:
         """End the traffic, and release all mail. Return how often each acknowledged message has been delivered."""
         self._is_ending.set()
         self._wait(lambda: not any(each.is_alive() for each in self._senders), "the last messages are accepted")
+        released, doubtful = set(), {}
         for host in self.hosts:
             for message in self.take(host, "held"):
-                self.take(host, "release", message)
+                if self.take(host, "release", message):
+                    doubtful[message] = host
+                else:
+                    released.add(message)
+        for message in doubtful.keys() - released:
+            self.take(doubtful[message], "release", message, "yes")
         received = Counter(re.findall(r"Subject: (\S+)", "".join(each.data.decode() for each in self._receiver.taken)))
         assert received.keys() == {each.key for each in self._mail}
         return received

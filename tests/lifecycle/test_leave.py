@@ -11,6 +11,7 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.machine import HAND_OVER_MS
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.rules import AlreadyDelivered
 from raftcluster.membership.teardown.tombstone import Archive
@@ -75,6 +77,11 @@ def reopen(stack, cluster, number, **settings):
     return stack.enter_context(Node.open(cluster.path(number), quarantine=LMTP, **settings))
 
 
+def marked(node):
+    """The ids of a node's messages that say that another host may have them too."""
+    return {each for each in held(node) if "Another host" in node.quarantine.show(each).recipients[0].caution}
+
+
 @contextmanager
 def arriving_mail(nodes) -> Iterator[dict[str, str]]:
     """Keep holding mail on each node. Yields the receiving host by the id of each acknowledged message."""
@@ -116,6 +123,7 @@ def test_dismantled_members_keep_the_state_and_the_mail_that_they_received(three
         assert max(Counter(itertools.chain(*shares.values())).values()) == 1
         assert all(message_id in shares[name] for message_id, name in acknowledged.items())
         for number, node in enumerate(alone):
+            assert not marked(node)
             assert [each.name for each in node.members.list()] == [node.name]
             assert node.config.get("shop/colour") == "green"
             node.config.set("shop/colour", node.name)
@@ -160,7 +168,7 @@ def test_mail_of_a_host_that_is_down_goes_to_one_member_and_stays_on_that_host(t
         with Node.open(three.path(2), quarantine=LMTP, ready_seconds=0) as returned:
             eventually(lambda: returned.closed, SECONDS, "it finds the tombstone")
         with Node.open(three.path(2), quarantine=LMTP) as node:
-            assert held(node) == set(ids)
+            assert held(node) == marked(node) == set(ids)
             assert node.destroy("test", keep_data=True) == event_id
 
 
@@ -327,6 +335,57 @@ def test_mail_that_is_deferred_for_a_removal_does_not_count_as_a_fault_of_the_ho
     ):
         client.sendmail("a@example.net", "b@example.org", "Subject: Hi\r\n\r\nHello\r\n")
     assert receiver.job.failures == 0
+
+
+def test_mail_that_arrives_after_the_pause_of_a_stalled_removal_is_marked(three, monkeypatch):
+    complete, late = MessageDivision.complete_hand_over, []
+
+    def stall(self, member, pause):
+        complete(self, member, pause)
+        three.advance(HAND_OVER_MS / 1000 + 1)
+        late.append(hold(three[2]))
+
+    hold(three[2])
+    monkeypatch.setattr(MessageDivision, "complete_hand_over", stall)
+    three[0].members.remove("mx2")
+    eventually(lambda: knows_removal(three.path(2)), what="it learns of its removal")
+    three.stop(2)
+    raftcluster.destroy_host(three.path(2), confirm="test", keep_data=True)
+    with Node.open(three.path(2), quarantine=LMTP) as node:
+        assert held(node) == marked(node) == {*late}
+
+
+def test_copy_that_the_cluster_has_too_is_released_only_with_a_confirmation(three):
+    first, second, third = ids = [hold(three[0]) for _ in range(3)]
+    wait_for_copies(three, ids)
+    three.stop(2)
+    three[0].members.remove("mx2")
+    raftcluster.destroy_host(three.path(2), confirm="test", keep_data=True)
+    with (
+        SmtpServer() as postfix,
+        Node.open(three.path(2), quarantine=LMTP, release=("127.0.0.1", postfix.port)) as node,
+    ):
+        quarantine = node.quarantine
+        for release in (quarantine.release, quarantine.release_alone, partial(quarantine.release, expect_claims=0)):
+            with pytest.raises(Rejected) as caught:
+                release(first, 1)
+            assert caught.value.code == "quarantine-attempted"
+        with pytest.raises(raftcluster.Incomplete):
+            quarantine.release_many(ids)
+        assert not postfix.taken
+        (recipient,) = quarantine.show(first).recipients
+        assert recipient.state == "held"
+        assert not quarantine.release(first, 1, expect_claims=recipient.claims).caution
+        assert quarantine.release(second, 1, again=True).state == "delivered"
+        assert (marked(node), marked(three[0])) == ({third}, set())
+        assert node.verify().verdict == "sound"
+
+    address, _, own = (("127.0.0.1", port) for port in three.ports)
+    token = str(three[0].members.invite("mx2"))
+    join_with_retries(three.path(2), address=address, token=token, node="mx2", listen=own, keep_data=True)
+    with Node.open(three.path(2), quarantine=LMTP):
+        eventually(lambda: three[0].quarantine.show(first).recipients[0].state == "delivered", SECONDS)
+        assert not marked(three[0])
 
 
 def test_host_that_was_down_at_its_removal_keeps_all_that_it_has(three):

@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 
@@ -290,6 +292,44 @@ def test_dismantle_waits_for_as_long_as_the_division_advances(monkeypatch):
         monkeypatch.setattr(MessageDivision, "claim_share", slowly)
         host(cluster, 0).dismantle("test")
         assert (len(timeouts), host(cluster, 0).state()) == (2, "standalone")
+
+
+@pytest.mark.parametrize("fault", ["crash after its report", pytest.param("failed claims", marks=pytest.mark.nightly)])
+def test_dismantling_names_each_host_that_keeps_more_than_its_share(monkeypatch, fault):
+    claim_share = MessageDivision.claim_share
+    has_failed = threading.Event()
+
+    def claim_in_turn(self, on_progress):
+        if self._context.host.name == "mx2" and fault == "failed claims":
+            raise raftcluster.Unavailable("the line is bad")
+        claim_share(self, on_progress)
+        if self._context.host.name == "mx1":
+            has_failed.wait()
+
+    with Cluster(3, standalone=True, quarantine=True) as cluster, ThreadPoolExecutor(1) as pool:
+        form(cluster, 1, 2)
+        messages = [hold(cluster, number, f"from mx{number}") for number in range(3)]
+        eventually(lambda: all((cluster.path(2) / "quarantine" / each).exists() for each in messages))
+        monkeypatch.setattr(MessageDivision, "claim_share", claim_in_turn)
+        dismantling = pool.submit(host(cluster, 0).dismantle, "test")
+        try:
+            if fault == "crash after its report":
+                eventually(lambda: "mx2" in cluster[0].teardown.progress().get("recorded", ()))
+                cluster._end(2, lambda node: node.kill())  # `kill` would wait for the end of the dismantling.
+        finally:
+            has_failed.set()
+        if fault == "failed claims":
+            with pytest.raises(raftcluster.Incomplete, match="another host has too: mx2"):
+                dismantling.result()
+        else:
+            dismantling.result()
+            cluster.start(2)
+        eventually(lambda: all(host(cluster, number).state() == "standalone" for number in range(3)))
+        cautions = {each: cluster.client(2).quarantine.show(each).recipients[0].caution for each in held(cluster, 2)}
+        if fault == "failed claims":
+            assert cautions[messages[2]]
+        else:
+            assert cautions == {messages[2]: ""}
 
 
 def test_preview_can_be_repeated_along_with_a_join_that_has_used_its_invitation(monkeypatch):

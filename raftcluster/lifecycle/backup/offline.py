@@ -45,6 +45,7 @@ from raftcluster.objects.row_format import TABLES
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.storage.former_records import FORMER
 from raftcluster.storage.log import LogStore, segment_files
+from raftcluster.storage.overlay import Overlay
 from raftcluster.storage.ports import Entry, Record, Snapshot
 from raftcluster.storage.tables import LmdbTableStore
 
@@ -178,14 +179,22 @@ class StoppedNode(Closing):
                 end_cluster(table, tables, self.applier.stamp, view.info.cluster_id, (term, index))
         overlay.commit()
 
-    def keep_share(self, divisibles: Iterable[Divisible], node_id: str) -> None:
-        """Make `found_cluster` keep only this node's share of the `divisibles` and of the queued items."""
+    def keep_share(self, divisibles: Iterable[Divisible], node_id: str, *, has_waited: bool) -> None:
+        """Make `found_cluster` keep only this node's share of the `divisibles` and of the queued items.
+
+        `has_waited` is that of the `LeaveMarker`.
+        """
         view = self.view()
         overlay = self.applier.overlay
+        checkpoint = Overlay(self._store)
         overlay.begin()
         for each in divisibles:
             each.keep_share(
-                self._directory.path, lambda machine: overlay.view(machine.name, machine.tables), view, node_id
+                self._directory.path,
+                lambda machine: overlay.view(machine.name, machine.tables),
+                None if has_waited else lambda machine: checkpoint.reader(machine.name, machine.tables),
+                view,
+                node_id,
             )
         for queue in self._queues if are_queues_elsewhere(self._directory.path, view, node_id) else ():
             erase_items(queue, overlay.view(queue.name, queue.tables), self.applier.stamp)

@@ -25,6 +25,7 @@ from raftcluster.storage import disk
 from raftcluster.storage.ports import Snapshot, TableStore
 
 PAUSE_SECONDS: Final = 0.01
+_CHECKPOINT_SECONDS: Final = 15.0
 _LOCAL_REMEDY: Final = "`backup --local` writes what this node has, and needs no quorum"
 
 
@@ -101,6 +102,16 @@ def _applied_state(replica: Replica) -> Snapshot | None:
     """
     anchor = replica.applied_anchor()
     return None if anchor is None else replica.applier.overlay.image(anchor.index).to_snapshot(anchor.encode())
+
+
+def write_checkpoint(runtime: Runtime) -> None:
+    """Wait until the tables on disk have all that the node has applied. Raises `Unavailable` on timeout."""
+    end = time.monotonic() + _CHECKPOINT_SECONDS
+    index = runtime.call(lambda replica: replica.engine.applied)
+    while runtime.call(_checkpoint) < index:
+        if time.monotonic() >= end:
+            raise Unavailable(f"entry {index} was not written to the tables on disk in time")
+        threading.Event().wait(PAUSE_SECONDS)
 
 
 def _checkpoint(replica: Replica) -> int:

@@ -59,7 +59,7 @@ from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.records import SCHEMA, ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.cleanup import LeaveMarker
-from raftcluster.membership.teardown.division import Divisible, is_removed
+from raftcluster.membership.teardown.division import Divisible, is_removed, unheard_members
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import is_endorsed, majority
 from raftcluster.membership.trust.recovery_statement import (
@@ -343,6 +343,7 @@ def continue_alone(
             view = state.view()
             if view.is_dismantled or is_removed(directory.path, view, node["node_id"]):
                 decision[SUCCEEDS] = node["cluster_id"]
+            decision |= {"has_waited": marker.has_waited, "unheard": unheard_members(view)}
             _store_decision(directory, node, decision)
         _execute(directory, node, state, decision, extensions, system_log)
 
@@ -651,7 +652,9 @@ def _execute(
         state.mark_origins()
         if left:
             kinds = [kind for each in extensions for kind in each.recorded_files]
-            state.keep_share([kind for kind in kinds if isinstance(kind, Divisible)], me)
+            state.keep_share(
+                [kind for kind in kinds if isinstance(kind, Divisible)], me, has_waited=bool(decision.get("has_waited"))
+            )
         else:
             _sign(directory, keystore, former, info, generation, decision["decided_at"])
         failpoints.reach("recover.tables.before")
@@ -690,6 +693,8 @@ def _execute(
     with closing(Recorder(EventLog(directory.events), about, system_log)) as events:
         author, reason = decision["why"]
         common = {"former_id": former.cluster_id, "author": author, "reason": reason}
+        if unheard := decision.get("unheard"):
+            events.note("members-not-heard", event_id=left, members=unheard)
         if left:
             events.note("cluster-left", event_id=left, **common)
         else:

@@ -9,7 +9,8 @@ When a running member is removed, the remaining cluster keeps all messages. The 
 at which the others start to check that they have its files.
 
 A host drops a message only if its own log proves that another host has it, or if it has no file to release. So a host
-that was down keeps all that it has.
+that was down keeps all that it has. What it keeps without proof that it is its own share is marked as `SHARED`, so
+at most one copy of a message can be released without a confirmation.
 """
 
 __lazy_modules__ = [
@@ -49,7 +50,9 @@ from raftcluster.mail.quarantine.machine import (
 from raftcluster.mail.quarantine.merging import dropped_batches
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
+from raftcluster.mail.quarantine.results import SHARED
 from raftcluster.membership.changes.removal import being_removed
+from raftcluster.membership.state.audit_trail import ITSELF
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.division import Divisible
@@ -62,7 +65,7 @@ if TYPE_CHECKING:
 READING_SECONDS: Final = 8.0
 """Time budget for verifying files. After that, a file counts as intact, because no mail can be held meanwhile."""
 RELEASE_SECONDS: Final = 8.0
-"""How long a member waits for the outcome of releases that were under way when the cluster ended."""
+"""How long a member waits for the outcome of releases under way, and for the claims that it left to others."""
 PROPOSAL_SECONDS: Final = 10.0
 """Timeout for a claim. Long enough to outlast an election."""
 _POLL_SECONDS: Final = 0.05
@@ -85,6 +88,7 @@ class MessageDivision(Divisible):
         host = self._context.host
         end_of_reading = time.monotonic() + READING_SECONDS
         releasing: list[bytes] = []
+        awaited: list[bytes] = []
 
         def unclaimed() -> Iterator[HeldMessage]:
             after = b""
@@ -103,12 +107,16 @@ class MessageDivision(Divisible):
                     usable.append(message)
                 on_progress()
             left = self._leave_to_receivers(usable, time.monotonic() < end_of_reading, on_progress)
+            awaited += left
             if ids := sorted({each.content.id for each in usable} - left):
                 propose(host, ["keep", host.id, [*ids]], deadline=PROPOSAL_SECONDS)
-        # Without the outcome of a release, the host that keeps the message would deliver it again.
+        # Without the outcome of a release, the host that keeps the message would deliver it again. Without the claim of
+        # another host, this one would keep the message too, if it crashed after its report.
         end = time.monotonic() + RELEASE_SECONDS
-        while releasing and time.monotonic() < end and not self._context.closing.wait(_POLL_SECONDS):
+        while (releasing or awaited) and time.monotonic() < end and not self._context.closing.wait(_POLL_SECONDS):
             releasing = host.query(NAME, partial(_read_claimed, releasing))
+            while awaited and not host.query(NAME, partial(_read_without_keeper, awaited[-machine.BATCH_MESSAGES :])):
+                del awaited[-machine.BATCH_MESSAGES :]
 
     def _can_release(self, message: HeldMessage, is_reading: bool) -> bool:
         folder = f"{self._context.directory}/{self._folder}"
@@ -169,21 +177,34 @@ class MessageDivision(Divisible):
     # ---- On the stopped node
 
     def keep_share(
-        self, directory: Path, tables_of: Callable[[StateMachine], Tables], view: ClusterView, node_id: str
+        self,
+        directory: Path,
+        tables_of: Callable[[StateMachine], Tables],
+        committed_of: Callable[[StateMachine], ReadTables] | None,
+        view: ClusterView,
+        node_id: str,
     ) -> None:
         # Mail waits for this, so it decodes few records, and leaves the files to the next node.
         tables = tables_of(QuarantineMachine())
         keepers = machine.read_keepers(tables)
-        is_elsewhere = _kept_elsewhere(tables, keepers, view, node_id)
+        keeper_of = partial(_proven_keeper, keepers, committed_of and committed_of(QuarantineMachine()), view)
+        is_handed_over = _handed_over(tables, view, node_id)
+        has_others = node_id in view.members and view.live().keys() != {node_id}
         files: set[str] = set()
         with refusals(directory / self._folder), suppress(FileNotFoundError):
             files = set(os.listdir(directory / self._folder))
-        dropped = {
-            message_id: state
-            for message_id, state in all_rows(tables, STATES)
-            if is_elsewhere(message_id, state)
-            or (message_id.hex() not in files and _needs_file(machine.decode_message(tables, message_id, state)))
-        }
+        dropped = {}
+        for message_id, state in all_rows(tables, STATES):
+            keeper = keeper_of(message_id)
+            if (
+                keeper not in ("", node_id)
+                or is_handed_over(message_id, state)
+                or (message_id.hex() not in files and _needs_file(machine.decode_message(tables, message_id, state)))
+            ):
+                dropped[message_id] = state
+            elif has_others and not keeper:
+                message = machine.decode_message(tables, message_id, state)
+                machine.mark_as_attempted(tables, message, view.time, ITSELF, SHARED)
         releases = [key for key, _ in all_rows(tables, RELEASES) if key[:ID_BYTES] in dropped]
         machine.end_division(tables, dropped, releases, keepers)
         if names := files.intersection(map(bytes.hex, dropped)):
@@ -191,19 +212,24 @@ class MessageDivision(Divisible):
             write_parts(parts, NAME, dropped_batches(names, time.time()))
 
 
-def _kept_elsewhere(
-    tables: ReadTables, keepers: Mapping[bytes, str], view: ClusterView, node_id: str
-) -> Callable[[bytes, bytes], bool]:
-    """Return a function that tells from a message's id and state whether the log proves that another host keeps it."""
-    if view.destruction is not None:
-        # The end of this node's log may be uncommitted. But a member reports only after its claims were committed.
-        # One made in a receiver's name may not be, but that host has the file, and yields only to committed claims.
-        others = set(view.destruction.recorded) - {node_id}
-        return lambda message_id, state: keepers.get(message_id) in others
+def _proven_keeper(
+    keepers: Mapping[bytes, str], committed: ReadTables | None, view: ClusterView, message_id: bytes
+) -> str:
+    """Return the id of the host that is proven to keep a message after the dismantling, or ""."""
+    if view.destruction is None:
+        return ""
+    # The end of this node's log may be uncommitted. But a member reports only after its claims were committed.
+    # One made in a receiver's name may not be, but that host has the file, and yields only to committed claims.
+    if (keeper := keepers.get(message_id, "")) in view.destruction.recorded:
+        return keeper
+    return "" if committed is None else machine.read_keeper(committed, message_id)
 
+
+def _handed_over(tables: ReadTables, view: ClusterView, node_id: str) -> Callable[[bytes, bytes], bool]:
+    """Return a function that tells from a message's id and state whether a removed node has handed it over."""
     pause = machine.read_hand_over(tables)
     is_removed = view.removing == node_id or node_id not in view.live()
-    if pause is None or pause.node_id != node_id or not is_removed:
+    if pause is None or pause.node_id != node_id or not is_removed or view.destruction is not None:
         return lambda message_id, state: False
     other_names = {each.name for each in view.live().values() if each.node_id != node_id}
 

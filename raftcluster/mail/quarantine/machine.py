@@ -617,6 +617,16 @@ def end_division(
         tables.delete(STATE, _KEEPER + message_id)
 
 
+def mark_as_attempted(tables: Tables, message: HeldMessage, time: int, author: str, detail: str) -> None:
+    """On a stopped node, record an attempt without a delivery for each recipient that does not have the message."""
+    for each in read_releases(tables, message):
+        if each.state != "delivered":
+            mark = each._replace(
+                state="failed", author=author, since=time, until=0, claims=each.claims + 1, detail=detail
+            )
+            tables.put(RELEASES, message.content.id + _RECIPIENT.pack(each.number), codec.pack(list(mark[1:])))
+
+
 def _put_hand_over(tables: Tables, pause: HandOver) -> None:
     tables.put(STATE, _HAND_OVER, codec.pack(list(pause)))
 

@@ -43,6 +43,7 @@ from raftcluster.mail.quarantine.machine import (
 )
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
+from raftcluster.mail.quarantine.results import SHARED
 from raftcluster.mail.quarantine.rules import UnknownMessage
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import read_file, refusals, sync_directory
@@ -116,7 +117,10 @@ def _outcomes(releases: Sequence[Release]) -> list[Value]:
         if each.state != "held"
     ]
     if len(codec.pack([list(each) for each in begun])) > _RELEASES_BYTES:
-        begun = [each._replace(node_id="", node="", author="", detail="") for each in begun]
+        begun = [
+            each._replace(node_id="", node="", author="", detail=SHARED if each.detail == SHARED else "")
+            for each in begun
+        ]
     return [list(each) for each in begun]
 
 
@@ -143,15 +147,17 @@ class RecordMerge:
                 self._merge_deliveries([QuarantineAuditEntry(*each) for each in batch[_DELIVERIES]])
                 continue
             copies = [RecordCopy(*each) for each in batch]
-            named = [each.id.hex() for each in copies if each.id in entries]
+            named = [each.id.hex() for each in copies if each.id in entries or each != _unshared(each)]
             gone = set(self._host.query(NAME, partial(read_unrecorded, named))) if named else set()
             wanted = []
             for copy in copies:
-                past = entries[copy.id] if copy.id.hex() in gone else []
+                past = entries.get(copy.id, []) if copy.id.hex() in gone else []
                 if any(entry.what == "discarded" for entry in past):
                     self._delete_file(copy)
-                else:
+                elif copy.id.hex() in gone:
                     wanted.append(_with_deliveries(copy, past))
+                else:  # If the copy is marked, the cluster has the other one, and the two become one again.
+                    wanted.append(_unshared(copy))
             while wanted:
                 expired, taken = propose(self._host, ["merge", [list(each) for each in wanted], self._host.name])
                 for copy in wanted:
@@ -216,6 +222,12 @@ class RecordMerge:
         else:
             with refusals(self._folder):
                 (self._folder / name).unlink(missing_ok=True)
+
+
+def _unshared(copy: RecordCopy) -> RecordCopy:
+    """Return the copy without the marks which say that another host may have the message, unless they hide attempts."""
+    releases = [Release(*each) for each in copy.releases]
+    return copy._replace(releases=[list(each) for each in releases if (each.detail, each.claims) != (SHARED, 1)])
 
 
 def _with_deliveries(copy: RecordCopy, entries: Sequence[QuarantineAuditEntry]) -> RecordCopy:

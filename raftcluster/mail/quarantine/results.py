@@ -9,6 +9,8 @@ from raftcluster.mail.quarantine.rules import is_ban
 
 NO_ANSWER: Final = "it is not known whether the mail server has accepted it: look into its log"
 """The end of the `detail` of a release without a quorum that got no answer. The cluster records it as `failed`."""
+SHARED: Final = "another host may have kept this message too, and may have released it"
+"""The `detail` of a recipient whose message a host has taken out of a cluster without proof that it alone has it."""
 
 
 class MessageSummary(NamedTuple):
@@ -56,8 +58,10 @@ class RecipientState(NamedTuple):
     def caution(self) -> str:
         """A sentence to show before the message is released again, with `author` and `since`.
 
-        It is empty if no release was started, or if the recipient has the message.
+        It is empty if no release was started and no other cluster has the message, or if the recipient has it.
         """
+        if self.detail == SHARED:
+            return "Another host may have this mail too, and may have released it."
         if self.state == "delivered" or not self.since:
             return ""
         if self.state == "claimed" and time.time() * 1000 < self.until:

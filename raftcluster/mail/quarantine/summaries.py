@@ -3,7 +3,7 @@
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import HeldMessage, Release
 from raftcluster.mail.quarantine.reasons import shown_reason
-from raftcluster.mail.quarantine.results import MessageSummary, RecipientState
+from raftcluster.mail.quarantine.results import SHARED, MessageSummary, RecipientState
 from raftcluster.mail.quarantine.search.matching import original_address
 
 
@@ -45,4 +45,6 @@ def _has(address: bytes, part: str) -> bool:
 def recipient_state(recipient: Recipient, release: Release) -> RecipientState:
     """Return a recipient of the envelope together with the state of the release to it."""
     fields = {**release._asdict(), **recipient._asdict()}
+    if release.detail == SHARED:
+        fields["state"] = "held"
     return RecipientState(**{name: fields[name] for name in RecipientState._fields})

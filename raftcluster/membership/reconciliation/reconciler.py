@@ -207,6 +207,8 @@ class Reconciler(Background):
         # The revision of the tables at the last step of a dismantling.
         self._dismantling_revision = 0
         self._has_claimed = False
+        # A node whose claims have failed does not report, so that the others name it as one that may have copies.
+        self._have_claims_failed = False
         # True once the node is being stopped for good.
         self._stopped = False
         # For each member reported at a new address: its address in the tables at that time, and the reported one.
@@ -425,6 +427,8 @@ class Reconciler(Background):
     def _perform(self, action: Action, view: ClusterView) -> None:
         me = self._host.id
         match action:
+            case actions.Propose(["recorded", _]) if self._have_claims_failed:
+                pass
             case actions.ProposeGenesis():
                 self._propose(unpack((self._directory.path / GENESIS).read_bytes()))
             case actions.RequestCertificate(number):
@@ -533,7 +537,8 @@ class Reconciler(Background):
             if self._closed.is_set():
                 raise
             # The others may be gone, so a retry could fail forever.
-            log.warning("some data may be kept by more than one host: %s", error)
+            log.warning("this host could not claim its share of the data: %s", error)
+            self._have_claims_failed = True
         self._has_claimed = True
 
     def _report_baseline(self) -> None:
@@ -656,7 +661,7 @@ class Reconciler(Background):
         self._tear_down(statement)
 
     def _tear_down(self, statement: DestructionStatement, unheard: Sequence[str] = ()) -> None:
-        self._destruction_recorder.mark(statement, unheard)
+        self._destruction_recorder.mark(statement, unheard, has_waited=self._has_claimed)
         outcome = "keeping" if statement.keep_data else "removing"
         log.warning("cluster destroyed: stopping this node and %s its data", outcome)
         self._on_destroyed()

@@ -48,8 +48,9 @@ class DestructionRecorder:
         sync: Callable[[], object],
         software: str = "",
         divisibles: Sequence[Divisible] = (),
+        checkpoint: Callable[[], None] = lambda: None,
     ) -> None:
-        """Set up the recorder. `sync` flushes the system log.
+        """Set up the recorder. `sync` flushes the system log, and `checkpoint` writes the applied state to disk.
 
         `software` is the prefix under which `push` installed software for this node, or "" if there is none. The
         teardown removes that software too, unless the operator asked to keep it.
@@ -61,6 +62,7 @@ class DestructionRecorder:
         self._sync = sync
         self._software = software
         self._divisibles = divisibles
+        self._checkpoint = checkpoint
         self._recorded = False
 
     def local(self, view: ClusterView, voters: Collection[str]) -> dict[str, Any]:
@@ -96,6 +98,8 @@ class DestructionRecorder:
                 propose(["keep-queues", self._node_id])
         for each in self._divisibles:
             each.claim_share(on_progress)
+        if self._divisibles:  # The report tells the others that this node knows its share, even after a crash.
+            self._checkpoint()
 
     def record(self, view: ClusterView, links: list[ManifestLink]) -> None:
         """Build the tombstone from the cluster's tables, and archive it with the destruction event (teardown step 1).
@@ -126,17 +130,18 @@ class DestructionRecorder:
             self._record(Tombstone.unpack(data))
         return statement
 
-    def mark(self, statement: DestructionStatement, unheard: Sequence[str] = ()) -> None:
+    def mark(self, statement: DestructionStatement, unheard: Sequence[str] = (), *, has_waited: bool = False) -> None:
         """Mark the data directory as destroyed (teardown step 2).
 
-        `unheard` names the members that have not confirmed that they archived the tombstone.
+        `unheard` names the members that have not confirmed that they archived the tombstone. A node that keeps its data
+        records them when it is converted, which a crash cannot skip. `has_waited` is for its `LeaveMarker`.
         """
         event_id = statement.event_id
-        if unheard:
+        if unheard and not statement.keep_data:
             self._recorder.note("members-not-heard", event_id=event_id, members=[*unheard])
         failpoints.reach("destroy.mark.before")
         if statement.keep_data:
-            cleanup.mark_leaving(self._directory, event_id, ITSELF, statement.reason)
+            cleanup.mark_leaving(self._directory, event_id, ITSELF, statement.reason, has_waited=has_waited)
         else:
             cleanup.mark(self._directory, event_id, "" if statement.keep_software else self._software)
         failpoints.reach("destroy.mark.after")

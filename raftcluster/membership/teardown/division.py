@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
 
-from raftcluster.machine import StateMachine, Tables
+from raftcluster.machine import ReadTables, StateMachine, Tables
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.storage.directory import knows_removal
@@ -22,6 +22,14 @@ def is_removed(directory: Path, view: ClusterView, node_id: str) -> bool:
     else:
         is_out = node_id in view.members and node_id not in view.live()
     return is_out and view.destruction is None
+
+
+def unheard_members(view: ClusterView) -> list[str]:
+    """Return the names of the members of a dismantled cluster that may keep more than their share of the data."""
+    holders = [each for each in view.live().values() if each.generation]  # The others were never admitted.
+    if view.destruction is None or len(holders) == 1:
+        return []
+    return sorted(each.name for each in holders if each.node_id not in view.destruction.recorded)
 
 
 def are_queues_elsewhere(directory: Path, view: ClusterView, node_id: str) -> bool:
@@ -65,10 +73,19 @@ class Divisible(ABC):
 
     @abstractmethod
     def keep_share(
-        self, directory: Path, tables_of: Callable[[StateMachine], Tables], view: ClusterView, node_id: str
+        self,
+        directory: Path,
+        tables_of: Callable[[StateMachine], Tables],
+        committed_of: Callable[[StateMachine], ReadTables] | None,
+        view: ClusterView,
+        node_id: str,
     ) -> None:
         """Delete the records that are not this stopped node's share, and have its next start delete their files.
 
-        `view` is the node's last view of the cluster that it leaves. The changes to the tables become durable later,
-        so a second call must come to the same result. Raises storage errors.
+        Mark those that another host may keep too. `view` is the node's last view of the cluster that it leaves.
+        `committed_of` gives the tables of the last checkpoint, whose claims hold for a node that has missed the others'
+        reports. It is None if the node has waited for those, since a silent member may be lost with its share.
+
+        The changes to the tables become durable later, so a second call must come to the same result. Raises storage
+        errors.
         """
