@@ -60,7 +60,7 @@ def _check_cluster(trust: Trust, address: Address, origin: str, resolve: Resolve
     with closing(stream), suppress(OSError, Unavailable):
         ours = trust.hello(JOIN)
         if theirs == trust.cluster_id and handshake.PORT in stream.greeting:  # A node of 3.0 would expect a join.
-            about = {name: ours[name] for name in ("product", "schema", handshake.PORT) if name in ours}
+            about = {name: value for name, value in ours.items() if name in ("product", "schema", handshake.PORT)}
             stream.send(handshake.hello(trust.cluster_id, JOIN, about))
     if theirs == handshake.NO_CLUSTER:
         raise Refused(
