@@ -48,9 +48,9 @@ class DestructionRecorder:
         sync: Callable[[], object],
         software: str = "",
         divisibles: Sequence[Divisible] = (),
-        checkpoint: Callable[[], None] = lambda: None,
+        checkpoint: Callable[[], None] | None = None,
     ) -> None:
-        """Set up the recorder. `sync` flushes the system log, and `checkpoint` writes the applied state to disk.
+        """Set up the recorder. `sync` flushes the system log, and `checkpoint` writes a running node's tables.
 
         `software` is the prefix under which `push` installed software for this node, or "" if there is none. The
         teardown removes that software too, unless the operator asked to keep it.
@@ -98,7 +98,8 @@ class DestructionRecorder:
                 propose(["keep-queues", self._node_id])
         for each in self._divisibles:
             each.claim_share(on_progress)
-        if self._divisibles:  # The report tells the others that this node knows its share, even after a crash.
+        # The report tells the others that this node knows its share, even after a crash.
+        if self._divisibles and self._checkpoint is not None:
             self._checkpoint()
 
     def record(self, view: ClusterView, links: list[ManifestLink]) -> None:
