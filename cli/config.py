@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Iterator, Mapping
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
@@ -22,6 +23,7 @@ from raftcluster.cli.common import (
     reads_local_copy,
     reason_option,
     until_interrupted,
+    with_directory,
     working,
 )
 from raftcluster.config import limits as config_limits
@@ -84,7 +86,18 @@ def _display_value(value: Any, key: str) -> Any:
     return f"({len(value)} bytes: see `files get`)" if isinstance(value, bytes) and _FILE.match(key) else value
 
 
-@click.group(cls=Commands)
+class _ConfigCommands(Commands):
+    """The commands under `config`."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return the command of this name. For a common wrong guess, fail with a hint at the right ones."""
+        if cmd_name in ("list", "ls", "show") and not ctx.resilient_parsing:
+            hint = "To list the keys, run `raftcluster config keys`. `raftcluster config get KEY` prints a value."
+            ctx.fail(f"No such command {cmd_name!r}.\n{with_directory(hint)}")
+        return super().get_command(ctx, cmd_name)
+
+
+@click.group(cls=_ConfigCommands)
 def config() -> None:
     """Read and change the cluster's configuration."""
 
@@ -147,8 +160,8 @@ def set_(
     """Set KEY on every node to VALUE or to the contents of a file.
 
     A value that is valid JSON, such as 5, true, "text" or [1, 2], is parsed as JSON. Any other value is stored as text,
-    except that a malformed JSON object or list is rejected. If `config schema` lists the key as a string or a boolean,
-    VALUE is parsed as that type.
+    except that a malformed JSON object or list is rejected, and so is a number that would lose its spelling, such as
+    1.10. If `config schema` lists the key as a string, a number or a boolean, VALUE is parsed as that type.
 
     A file must be in UTF-8, or in UTF-16 with a byte order mark. The maximum size is 1 MiB for a value, and 4 MiB for
     its file.
@@ -182,19 +195,20 @@ def set_(
 def _to_registered_type(key: str, text: str, parsed: Any) -> Any:
     """Convert a value to the type that the application registered for `key`.
 
-    For example, `450` may become a string, and `off` may become False.
+    For example, `450` may become a string, and `off` may become False. Raises `Rejected` for a value such as
+    `1.10` if no type says whether it is a number or a version.
     """
-    if key.startswith("local/"):  # Local keys have no schema, but one built-in key is a boolean.
-        return to_switch(text, parsed) if key == "local/maillog/enabled" else parsed
-    kinds = {
-        f"{each.prefix}/{name}": kind.get("type")
-        for each in control().config.schemas()
-        for name, kind in each.document["properties"].items()
-        if isinstance(kind, dict)
-    }
-    if kinds.get(key) == "boolean":
+    kind = "boolean" if key == "local/maillog/enabled" else None  # Local keys have no schema.
+    for schema in () if key.startswith("local/") else control().config.schemas():
+        for name, field in schema.document["properties"].items():
+            if key == f"{schema.prefix}/{name}" and isinstance(field, dict):
+                kind = field.get("type", "any")
+    if kind == "boolean":
         return to_switch(text, parsed)
-    return text if kinds.get(key) == "string" and not isinstance(parsed, str) else parsed
+    if kind is None and isinstance(parsed, float) and (number := f"{Decimal(repr(parsed)):f}") != text.strip():
+        remedy = f"write {number} for the number, or add --text for the text"
+        raise raftcluster.Rejected(f"{text} would be stored as the number {number}", subject=key, remedy=remedy)
+    return text if kind == "string" and not isinstance(parsed, str) else parsed
 
 
 def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:

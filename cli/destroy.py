@@ -184,7 +184,7 @@ def _apply_tombstone(data: bytes, app: str | None) -> None:
 def _show_progress(report: Mapping[str, Any]) -> None:
     signed = len(report["signed"])
     recorded = len(report["recorded"])
-    progress(f"in progress: so far signed by {signed} of {report['needed']} required; recorded on {recorded} nodes")
+    progress(f"in progress: so far signed by {signed} ({report['needed']} required); recorded on {recorded} nodes")
 
 
 def _wait_for_removal(*, keep_software: bool = False) -> None:

@@ -43,14 +43,17 @@ force_option = click.option(
 
 @click.command(cls=Command)
 @click.argument("name")
+@click.argument("address", required=False)
 @invitation_options
 @observer_option
 @reason_option
-def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, reason: str) -> None:
+def invite(name: str, address: str | None, ttl: float, addresses: tuple[str, ...], observer: bool, reason: str) -> None:
     """Create a single-use token that lets the host NAME join.
 
-    Keep the token secret. Only the token is written to standard output, so you can pipe it to `join`.
+    Keep the token secret. Only the token is written to standard output, so you can pipe it to `join`. NAME
+    becomes a member only when it joins. ADDRESS is the same as --address.
     """
+    addresses += (address,) if address else ()
     invited = _invite("members.invite", name=name, ttl_s=ttl, addresses=addresses, observer=observer, reason=reason)
     output.result(invited, _show_invitation)
 
@@ -73,6 +76,7 @@ def _show_invitation(invited: dict[str, Any]) -> None:
     command = shlex.join(["raftcluster", "join", output.address(invited), "--node", invited["name"]])
     if invited.get("needs_app"):
         command += " --app MODULE:NAME"
+    output.echo(f"{invited['name']} is invited, and becomes a member when it joins.", err=True)
     output.echo(f"On {invited['name']} run:  {command}", err=True)
     output.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
     output.echo(invited["token"])

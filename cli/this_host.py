@@ -13,6 +13,7 @@ from raftcluster.lifecycle import host_teardown
 from raftcluster.lifecycle.host_teardown import LocalNode
 from raftcluster.lifecycle.service_file import service_setting
 from raftcluster.lifecycle.teardown_steps import describe
+from raftcluster.mail import postconf
 from raftcluster.mail.quarantine.local_losses import held_mail_losses
 from raftcluster.storage.host_state import HostState, read_state
 
@@ -85,6 +86,6 @@ def _notes(path: Path, node: LocalNode) -> list[str]:
         notes.append(f"if the cluster still lists this host, run on a member: raftcluster members remove {node.name}")
     if service_setting(path, "peers"):
         notes.append("for you to do: remove RAFTCLUSTER_PEERS from the service's settings, or this host joins again")
-    if node.has_mail:
+    if node.has_mail and postconf.find("postconf"):
         notes.append("for you to do: take raftcluster out of Postfix's configuration; the shared tables stay in place")
     return notes

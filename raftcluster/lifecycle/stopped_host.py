@@ -363,9 +363,11 @@ def _without_identity(damage: RaftclusterError, me: str) -> Step:
 
 def _alternatives_without_data(me: str) -> list[Alternative]:
     """Return the alternatives for a former member that no longer knows anything about its cluster."""
-    text = "follow raftcluster status there, which counts this host as lost for good and says what that loses"
-    as_gone = Alternative([HostCommand("a running member", "look", text)], [Condition("gone", me)])
-    return [as_gone, restore_backup(me, Condition("no-member"))]
+    # A new host looks like a reinstalled member, and must see at once that these alternatives are not for it.
+    was_member = Condition("gone", me, wording=f"{me} was a member before, and has lost its data")
+    was_last = Condition("no-member", wording=f"{me} was a member, and no member with the cluster's data is left")
+    text = f"follow raftcluster status there, which says how to replace {me} and what that loses"
+    return [Alternative([HostCommand("a running member", "look", text)], [was_member]), restore_backup(me, was_last)]
 
 
 def _setting(path: Path, name: str) -> str:

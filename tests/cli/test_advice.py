@@ -116,6 +116,16 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "monday"
 
 
+@pytest.mark.parametrize("program", ["/usr/sbin/postconf", None])
+def test_destroy_mentions_postfix_only_on_a_host_that_has_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str | None
+) -> None:
+    path = tmp_path / "node"
+    raftcluster.init(path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+    monkeypatch.setattr("raftcluster.mail.postconf.find", lambda _: program)
+    assert ("Postfix" in run(path, "destroy", "--this-host", "--dry-run").stdout) == bool(program)
+
+
 def test_destroy_prompt_groups_the_files_that_the_dry_run_lists(path: Path) -> None:
     (path / "former").mkdir()
     plan = run(path, "destroy", "--this-host", "--dry-run").stdout

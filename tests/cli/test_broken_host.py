@@ -214,6 +214,7 @@ def test_status_reports_a_nonexistent_data_directory(tmp_path: Path) -> None:
     step = step_of(tmp_path / "typo")
     assert step["cause"] == f"{tmp_path}/typo does not exist"
     assert first_commands(step)[0].startswith("choose another directory with -C")
+    assert all("was a member" in each["conditions"][0]["text"] for each in step["alternatives"][1:])
 
 
 def test_status_does_not_suggest_rejoin_if_node_json_is_corrupt(path: Path) -> None:

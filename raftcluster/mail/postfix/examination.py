@@ -23,8 +23,9 @@ from raftcluster.mail.postfix import (
     unserved,
 )
 from raftcluster.mail.postfix.api import findings_in, first_feature, in_order
+from raftcluster.mail.postfix.greylisting_lines import REJECT_UNLISTED, should_refuse_unlisted
 from raftcluster.mail.postfix.instances import other_instances
-from raftcluster.mail.postfix.restrictions import Restriction
+from raftcluster.mail.postfix.restrictions import Restriction, lists_at_rcpt, restrictions
 from raftcluster.mail.postfix.table_text import FILE_TABLE_TYPES, read_entries
 from raftcluster.mail.postfix.use import RUN_LINES, PostfixUse, ip_version_fault, to_endpoint
 
@@ -90,6 +91,7 @@ class _Examiner:
         for entrance in entrances:
             if use.policy is not None:
                 self._describe_greylisting(entrance, use.policy)
+                self._describe_unknown_recipients(entrance, use.policy)
             if use.quarantine is not None:
                 self._describe_holding(entrance, use.quarantine)
         if use.policy is not None:
@@ -138,6 +140,20 @@ class _Examiner:
             self._unjudged.append(f"If the policy service {asked} greylists, too, senders wait twice.")
         for milter in paths.greylisting_milters(self._configuration, entrance):
             self._unjudged.append(f"If the milter {milter} greylists, too, senders wait twice.")
+
+    def _describe_unknown_recipients(self, entrance: MasterService, policy: str) -> None:
+        """Record if mail to an unknown recipient is greylisted before Postfix refuses it."""
+        configuration = self._configuration
+        for name in lists_at_rcpt(configuration, entrance):
+            items = restrictions(configuration, entrance, name)
+            for at, item in enumerate(items):
+                if policy_services.is_greylisting(configuration, item, policy) and should_refuse_unlisted(
+                    configuration, entrance, name, items[:at], items[at + 1 :]
+                ):
+                    self._seen.append(
+                        "Mail to an unknown recipient is deferred with 450 before it is refused. "
+                        f"To refuse it at once, put {REJECT_UNLISTED} before the policy check in {item.setting}."
+                    )
 
     def _describe_deep_tests(self) -> None:
         """Record postscreen's after-greeting tests, which force even a good client to reconnect."""

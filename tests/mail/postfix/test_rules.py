@@ -291,6 +291,12 @@ def test_policy_service_host_defaults_to_localhost(tmp_path):
     assert PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {asks}").findings(*POLICY) == []
 
 
+@pytest.mark.parametrize("guard", ["", "reject_unlisted_recipient, "])
+def test_check_says_if_unknown_recipients_are_greylisted(tmp_path, guard):
+    site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {guard}{ASK}")
+    assert ("put reject_unlisted_recipient before" in site.command("check", *POLICY).stdout) == (not guard)
+
+
 def test_check_lists_verified_and_unverified_items(tmp_path):
     table = "socketmap:unix:private/maps:clients"
     site = PostfixDirectory(
