@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import wraps
+from functools import cache, wraps
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -18,6 +18,8 @@ from raftcluster.internal.text_files import to_text
 
 HOST_LIST_BYTES: Final = 1 * MIB
 """Maximum size of a file of host names."""
+_FILES: Final = "typed"
+"""Key of the remarks on the operator's files. Every command shows them as soon as it has read the files."""
 
 
 source_options = options(
@@ -81,9 +83,12 @@ def host_options[F: Callable[..., Any]](command: F, prompt: Callable[[], Sequenc
         if not (hosts or files or autodetect):
             raise click.UsageError("name a HOST, or give --from or --autodetect")
         confirmed: set[str] = set()
+        show_once = cache(progress)
 
         def agree(found: raftcluster.Survey) -> bool:
             # `setup` looks for the hosts again after it has asked for the cluster's name.
+            for remark in found.remarks.get(_FILES, ()):
+                show_once(output.text(remark))
             names = {each.name for each in found.candidates}
             if yes or not autodetect or (confirmed and names <= confirmed) or _is_confirmed(found):
                 confirmed.update(names)
@@ -110,8 +115,8 @@ def host_options[F: Callable[..., Any]](command: F, prompt: Callable[[], Sequenc
             "files",
             type=click.File("rb"),
             multiple=True,
-            help="File with one or more hosts per line, or a sheet with the column `host`, and optionally `port` and "
-            "`user`; - is standard input. Repeatable.",
+            help="File with one or more hosts per line, or a sheet with the column `host`, and optionally "
+            "`cluster port` and `user`; - is standard input. Repeatable.",
         ),
         click.option("--autodetect", is_flag=True, help="Add the hosts that `discover` finds, after confirmation."),
         click.option("--yes", is_flag=True, help="Do not ask for confirmation of discovered hosts."),
@@ -227,7 +232,7 @@ def _show_remarks(remarks: Mapping[str, Sequence[str]], candidates: Iterable[Any
     """Print the providers' remarks, and any conflicting information about the candidates, to standard error."""
     conflicts = {each.name: each.conflicts for each in candidates}
     for name, texts in [*remarks.items(), *conflicts.items()]:
-        for text in texts:
+        for text in texts if name != _FILES else ():
             progress(f"{name}: {output.text(text)}")
 
 

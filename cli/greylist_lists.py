@@ -1,5 +1,6 @@
 """`raftcluster greylist lists`: allowlists and other exceptions, edited individually or imported from files."""
 
+import shlex
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -175,7 +176,10 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
     show_default="inferred from the file's name or header, else client",
 )
 @click.option(
-    "--effect", type=_EFFECT, help="Effect of lines without an action.", show_default="allow; for recipients opt-out"
+    "--effect",
+    type=_EFFECT,
+    help="Effect of lines without an action. With it, cells that are neither patterns nor actions are comments.",
+    show_default="allow; for recipients opt-out",
 )
 @click.option("--name", help="Name of the file in the cluster.", show_default="its name without the directory")
 @click.option("--sync", is_flag=True, help="Also remove entries that are no longer in the file.")
@@ -185,9 +189,9 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
 def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> None:
     """Import entries from files.
 
-    Each FILE is a postgrey or sqlgrey list, a list of networks, a Postfix table, or a sheet whose header names the
-    column `pattern`, and optionally `action` and `comment`. Each file is imported as a single change on all nodes. A
-    file is limited to 32 MiB, a million lines and 250,000 entries.
+    Each FILE is a postgrey or sqlgrey list, a list of networks, a Postfix table, or a sheet with any titles and
+    columns. If it has cells of unknown meaning, it is imported only with --effect. Each file is imported as a single
+    change on all nodes. A file is limited to 32 MiB, a million lines and 250,000 entries.
 
     Shows each line that is not imported, with the reason, and then exits with 12. Also shows lines that match different
     mail here than in the program they come from. With --json, prints one line per file.
@@ -195,6 +199,7 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
     if len({how["name"] or path.name for path in paths}) < len(paths):
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
 
+    loaded: set[Path] = set()
     incomplete: set[Path] = set()
 
     def load(path: Path) -> None:
@@ -204,6 +209,13 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
         except raftcluster.Incomplete as error:  # The other files are still imported.
             report = error.result
             incomplete.add(path)
+        except Rejected as error:
+            if error.subject == "effect" and watch:
+                error.remedy += "; add --watch to it"
+            if error.subject == "effect" and (others := [str(each) for each in paths if each not in loaded | {path}]):
+                error.remedy += f"; then also import {shlex.join(others)}"
+            raise
+        loaded.add(path)
         output.result(report, partial(_show_import, how["dry_run"], sync or watch))
 
     imported = {path: _file_signature(path) for path in paths}

@@ -81,7 +81,8 @@ class Wanted:
     files: Sequence[tuple[str, str]] = ()
     """Files that list more hosts, as (contents, file name) pairs.
 
-    Hosts are separated by spaces, commas or newlines, and `#` starts a comment.
+    Hosts are separated by spaces, commas or newlines, and `#` starts a comment. A file may also be a sheet with
+    the column `host`, and optionally `cluster port` and `user`. Other columns are named in the remarks under `typed`.
     """
     autodetect: bool = False
     """Whether to include the hosts that `discover` finds."""
@@ -181,11 +182,13 @@ def look_at(
     """
     search = wanted if isinstance(wanted, Wanted) else Wanted(wanted)
     sightings = named_hosts.hosts(to_names(search.hosts))
-    for text, name in search.files:
-        sightings += named_hosts.hosts_in_file(text, name)
+    files = [named_hosts.hosts_in_file(text, name) for text, name in search.files]
+    sightings += [each for file in files for each in file.sightings]
     inquiry = Inquiry(domains=tuple(to_names(search.domains)), nameservers=tuple(to_names(search.nameservers)))
     only = (to_names(search.providers) or None) if search.autodetect else ()
     found = survey(inquiry, only=only, typed=sightings, port=search.port, login=login)
+    if ignored := tuple(each for file in files for each in file.remarks):
+        found.remarks[named_hosts.NAME] = ignored
     usable = [each for each in found.candidates if each.wanted or (include_members and each.here)]
     hosts = usable if search.agree(found) else []
     here = None

@@ -1,162 +1,175 @@
 """Reads a sheet, as a spreadsheet program saves it or a person types it. Every import of rows uses this reader.
 
-Only the header says what a column is. It may follow a title, and determines the separator. Empty rows and comments are
-skipped.
+A sheet has a *key* in each row: a pattern, a client or a host. The keys show where the rows begin and what separates
+the cells. The rows above them are titles, in any language, and one of those may be the header.
 """
 
 import csv
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache
+from itertools import chain, islice, zip_longest
 from typing import Final
 
 from raftcluster.errors import Rejected
 
-TITLE_LINES: Final = 30
-"""Number of lines, apart from comments and empty ones, among which the header is sought."""
-_HEADER_CHARACTERS: Final = 4_096
-"""Number of characters of a line that are examined in that search."""
-_TRAILING_COMMENT: Final = re.compile(r"\s# ?[^\s,;].*")
-_NO_ROW: Final = re.compile(r"""[\s,;"]*+$|\s*#(?:\s|[^,;\t|]*$)|sep=.$""")
-"""Matches an empty row, a comment, or the line by which Excel is told the separator."""
+CLEAR: Final = 100
+"""Weight of a cell that is clearly a key. A cell that may as well be something else, such as a date, weighs less."""
+COMMENT: Final = re.compile(r'\s*(?:"?#|;\s[^;]*$)')
+NO_ROW: Final = re.compile(r"""[\s,;"]*+$|\s*#(?:\s|[^,;\t|]*$)|sep=.$""")
+"""Matches an empty row, what can only be a comment, or the line by which Excel is told the separator."""
+DATA: Final = re.compile(r"[/*<!]|if\s+!?/|\S*(?:@|\.[^\s.)]|\w:\w|::)")
+"""Matches a cell that may be a misspelled key, so that its row must not be passed over as a title."""
+_TRAILING_COMMENT: Final = re.compile(r'^([^"#]*[^\s"#](?=\s+#\s)|[\w:/-]+\.[^\s,;]+)\s+#.*')
+"""Matches a line with a comment at its end. `Ticket #4` is a cell."""
+_TOP: Final = 60
+"""Number of rows, and of columns, from which the layout is found."""
+_TOP_CHARACTERS: Final = 4_096
 
 
 class Sheet:
-    """A file's header, if it has one, and the rows below it."""
+    """The layout of a file: its separator, its header if it has one, and the column of its keys."""
 
     def __init__(
-        self,
-        lines: Iterable[str],
-        name: str,
-        known_titles: Mapping[str, str],
-        required: Collection[str],
-        is_data: Callable[[list[str]], bool],
-        separators: str = "\t;,",
+        self, lines: Iterable[str], name: str, known: Mapping[str, str], weigh: Callable[[str], int], also: str = ""
     ) -> None:
-        """Read up to the first line with data. Raises `Rejected` if two titles claim the same column.
+        """Find the layout from the first lines.
 
         Args:
             lines: The lines of the file.
             name: The name of the file, for errors.
-            known_titles: For each column, its titles in lowercase and without spaces. Those that are listed first take
-                precedence, but not among titles that are joined by `|`.
-            required: The columns that make a line a header.
-            is_data: Whether a line is a row, rather than a title. It gets the cells that are neither empty nor known.
-            separators: The possible separators. A space counts only in a line that has no other.
+            known: For each column, its titles in lowercase and without spaces, the best first. The keys come first.
+            weigh: Returns how surely a cell is a key, from 0 to about `CLEAR`.
+            also: Possible separators other than a tab, a semicolon and a comma. A space counts only without them.
         """
-        self.header_line = 0
-        """The line number of the header, or 0 if there is none."""
-        self.titles: list[str] = []
-        """The cells of the header."""
-        self.columns: list[str] = []
-        """The column that each of the `titles` stands for, or "" if it is unknown."""
-        self.top: list[tuple[int, str]] = []
-        """The numbered lines that were examined."""
         self._name = name
-        self._required = required
-        self._lines = enumerate(lines, 1)
-        self._separator = separators[-1]
-        known = set(re.split("[ |]", " ".join(known_titles.values())))
-        best = (0, 0)
-        for number, line in self._lines:
-            if _NO_ROW.match(line):
-                continue
-            self.top.append((number, line))
-            text = _TRAILING_COMMENT.sub("", line[:_HEADER_CHARACTERS])
-            present = [each for each in separators.strip(" ") if each in text] or [separators[-1]]
-            separator, cells = max(
-                ((each, split_cells(text, each)) for each in present),
-                key=lambda split: (len(known.intersection(map(_normal, split[1]))), len(split[1])),
-            )
-            is_comment = cells[0].startswith("#") and cells[0] != "#"  # That is the title of the rows' numbers.
-            if not self.header_line:
-                self._separator = separator
-            indexes = _find_columns(cells, known_titles)
-            may_be_header = not is_comment and all(each in indexes for each in required)
-            # A further title, such as `Tel.No`, may look like data.
-            is_header = may_be_header and len(indexes) > 1 and not self.header_line
-            unknown = [each for each in cells if each and _normal(each) not in known]
-            if not (is_comment or is_header) and is_data(unknown):
-                break
-            # A title may be a known word too, but has fewer cells than the header.
-            rank = (len(indexes), sum(map(bool, cells)))
-            if may_be_header and rank > best:
-                best = rank
-                self.header_line, self.titles, self._separator = number, cells, separator
-            if len(self.top) == TITLE_LINES:
-                break
-        self.columns = [""] * len(self.titles)
-        for column, (index, *others) in _find_columns(self.titles, known_titles).items():
-            if others:
-                problem = f"both {self.titles[index]!r} and {self.titles[others[0]]!r} may be the column {column}"
-                raise self.error(self.header_line, problem, f"give the title {column} to one of them")
-            self.columns[index] = column
+        self._known = {title: column for column, titles in known.items() for title in titles.split()}
+        self._key = next(iter(known))
+        top: dict[int, str] = {}
+        comments: dict[int, str] = {}
+        numbered = enumerate(lines, 1)
+        for number, line in numbered:
+            text = line[:_TOP_CHARACTERS]
+            if COMMENT.match(text):
+                comments[number] = text
+                comments.pop(number - _TOP, None)
+            elif not NO_ROW.match(text):
+                text = _TRAILING_COMMENT.sub(r"\1", text)
+                while text.count('"') % 2 and len(text) < _TOP_CHARACTERS and re.search('(^|[\t;,] ?)"', text):
+                    text += " " + next(numbered, (0, '"'))[1][:_TOP_CHARACTERS]  # A cell in quotes has line breaks.
+                top[number] = text
+                if len(top) == _TOP:
+                    break
+        weigh = cache(weigh)
+        layouts = [each for separator in f"\t;,{also}" for each in self._layouts(top, comments, separator, weigh)]
+        best = max(layouts, key=lambda layout: layout[0])
+        # `place` is the index of the keys' column. The lines of the first key and of the header are 0 if there is none.
+        _, self.separator, self.place, self.first_line, self.header_line, self.titles = best
+        self.meanings = self._meanings(self.titles)
+        """The column that each of the `titles` stands for, or "" if it is unknown."""
+        rivals = [rank for rank, by, *_ in layouts if by == self.separator and rank[:3] == best[0][:3]]
+        self.has_rival = sum(2 * rank[3] > best[0][3] for rank in rivals) > 1
+        """Whether another column has about as many keys, and no title says which one is meant."""
+        normal = [*map(_normal, self.titles)]
+        self.columns = {column: normal.index(each) for each, column in reversed(self._known.items()) if each in normal}
+        """The index of each column that the header has."""
+
+    def _layouts(
+        self, top: dict[int, str], comments: dict[int, str], separator: str, weigh: Callable[[str], int]
+    ) -> Iterator[tuple[tuple[int, ...], str, int, int, int, list[str]]]:
+        """Yield, for each column, how well it would serve as that of the keys, and the layout that follows from it."""
+        top = {number: line for number, line in top.items() if separator != " " or not re.search("[\t;,|]", line)}
+        table = {number: self.split(number, line, separator) for number, line in sorted((top | comments).items())}
+        known = {number: len({*self._meanings(cells)} - {""}) for number, cells in table.items()}
+        rows = [
+            number for number in top if known[number] < 2
+        ]  # A further title, such as `Tel.No`, may look like a key.
+        columns = [*islice(zip_longest(*map(table.__getitem__, rows), fillvalue=""), _TOP)]
+        for place, column in enumerate(columns or [()]):
+            keys = [(weigh(cell) < CLEAR, number) for number, cell in zip(rows, column, strict=True) if weigh(cell)]
+            first = min(keys, default=(0, 0))[1]
+            header: tuple[int, ...] = (0, 0, 0, 0, 0)
+            for number, cells in table.items():
+                width = sum(map(bool, cells))
+                if number == first:
+                    break
+                if number in comments:  # Prose has a title among its words, but seldom between separators.
+                    is_header = width > 1 and known[number] > (separator == " ")
+                else:
+                    is_header = known[number] > 1 or not DATA.match(next(filter(None, cells[place:]), ""))
+                if is_header and (known[number] or "@" not in "".join(cells)):
+                    is_sure = known[number] > 0 and number in top
+                    header = max(header, (width > 1, known[number] + is_sure, width, -number * is_sure, number))
+            titles = table.get(header[-1], [])
+            meaning = "".join(self._meanings(titles[place : place + 1]))
+            is_next = not any(header[-1] < number < first for number in top)
+            titled = int(is_next) if meaning == self._key else -bool(meaning)
+            evidence = (header[-1] in top and known[header[-1]] > 1, bool(keys), titled, sum(map(weigh, set(column))))
+            rank = (*evidence, header[1] * (header[-1] in top), -place, *header[:3], len(table.get(first, ())))
+            yield rank, separator, place, first, header[-1], titles
+
+    def _meanings(self, titles: list[str]) -> list[str]:
+        return [self._known.get(_normal(each), "") for each in titles[:_TOP]]
 
     @property
-    def ignored_titles(self) -> list[str]:
-        """The titles of the unknown columns."""
-        return [title for title, column in zip(self.titles, self.columns, strict=True) if title and not column]
+    def has_header(self) -> bool:
+        """Whether there is a header of several cells that is no comment. A mere `#` is the title of row numbers."""
+        return len(self.titles) > 1 and not re.match("#.", self.titles[0])
 
-    def rows(self) -> Iterator[tuple[int, str, list[str]]]:
-        """Yield the line number, the first line and the cells of each row below the header. May be called once.
+    def ignored(self, source: str) -> list[str]:
+        """Return a note that names the columns that are not read, if there are any."""
+        titles = [title for at, title in enumerate(self.titles) if title and at not in self.columns.values()]
+        return [f"{source}: these columns were ignored: {', '.join(titles):.300}."] if titles else []
+
+    def rows(self, lines: Iterable[str]) -> Iterator[tuple[int, list[str]]]:
+        """Yield the line number and the cells of each row below the header, given all lines of the file."""
+        numbered = islice(enumerate(lines, 1), self.header_line, None)
+        for number, line in numbered:
+            if not NO_ROW.match(line):
+                cells = self.split(number, line, self.separator, numbered)
+                is_comment = cells[0].startswith("#") and not (self.place and any(cells[1:]))
+                if any(cells) and not is_comment and cells != self.titles:  # Joined files repeat the header.
+                    yield number, cells
+
+    def split(self, number: int, line: str, separator: str, more: Iterable[tuple[int, str]] = ()) -> list[str]:
+        """Return the cells of the row that begins with `line`. A cell in quotes may take further lines from `more`.
 
         Raises `Rejected` if a quote is not closed, because it would hide the rows that follow.
         """
-        lines: list[str] = []  # Those of the current row, whose cells may have line breaks.
-        number = 0
+        if '"' not in line and separator != " ":
+            return [cell.strip() for cell in line.split(separator)]
+        taken: list[str] = []
 
         def feed() -> Iterator[str]:
-            nonlocal number
-            for at, line in chain((each for each in self.top if each[0] > self.header_line), self._lines):
-                if not lines:
-                    if _NO_ROW.match(line):
-                        continue
-                    number = at
-                lines.append(line + "\n")
-                yield lines[-1]
+            for _, each in chain([(number, line)], more):
+                taken.append(re.sub("[\r\n]", " ", each.rstrip("\r\n")) + "\n")
+                yield taken[-1]
 
         try:
-            for written in csv.reader(feed(), delimiter=self._separator, skipinitialspace=True):
-                if len(lines) > 1:
-                    next(csv.reader(lines, delimiter=self._separator, skipinitialspace=True, strict=True))
-                cells = [cell.strip() for cell in written]
-                is_comment = cells[0].startswith("#") and (not any(cells[1:]) or self.columns[0] in self._required)
-                if any(cells) and not is_comment and cells != self.titles:  # Joined files repeat the header.
-                    yield number, lines[0].strip(), cells
-                lines.clear()
+            cells = next(csv.reader(feed(), delimiter=separator, skipinitialspace=True))
+            if len(taken) > 1:
+                next(csv.reader(taken, delimiter=separator, skipinitialspace=True, strict=True))
         except csv.Error as error:
             raise self.error(number, "a quote is not closed, or a cell is too long", "correct it") from error
+        return [cell.strip() for cell in cells] or [""]
 
     def by_column(self, cells: list[str]) -> dict[str, str]:
         """Return the cells of a row by their columns. Raises `Rejected` if the row does not fit the header."""
-        if self.header_line and any(cells[len(self.columns) :]):
+        if self.has_header and any(cells[len(self.titles) :]):
             raise Rejected("it has more cells than the header", remedy="put a cell with a separator in quotes")
-        if cells[0].startswith("#"):
+        self.check_is_no_comment(cells[0])
+        return {column: cells[at] for column, at in self.columns.items() if at < len(cells)}
+
+    def check_is_no_comment(self, row: str) -> None:
+        """Raise `Rejected` for a row such as `#4711,a.example`."""
+        if row.lstrip(' "').startswith("#"):
             raise Rejected("it may be a comment or a row", remedy="put a space after the #, or remove the #")
-        return dict(zip(self.columns, cells, strict=False))
 
     def error(self, number: int, problem: str, remedy: str) -> Rejected:
         """Return the error that refuses the whole file because of a line."""
         return Rejected(f"{self._name}, line {number}: {problem}", subject=self._name, remedy=remedy)
 
 
-def split_cells(line: str, separator: str) -> list[str]:
-    """Return the cells at the start of a single line."""
-    cells = next(csv.reader([line[:_HEADER_CHARACTERS].replace("\r", " ")], delimiter=separator, skipinitialspace=True))
-    return [cell.strip() for cell in cells] or [""]
-
-
-def _find_columns(cells: list[str], known_titles: Mapping[str, str]) -> dict[str, list[int]]:
-    """Return, for each column that a header has, the indexes of the cells that have the best title for it."""
-    titles = [*map(_normal, cells)]
-    found: dict[str, list[int]] = {}
-    for column, known in known_titles.items():
-        for equals in known.split():
-            if indexes := [index for index, title in enumerate(titles) if title in equals.split("|")]:
-                found.setdefault(column, indexes)
-    return found
-
-
 def _normal(title: str) -> str:
     """Return a title in the form of the known ones. A remark in parentheses is not a part of it."""
-    return re.sub(r"\([^()]*\)|[\s_:*-]", "", title.lower())
+    return re.sub(r"\([^()]*\)|[\s_:*#-]", "", title.lower())

@@ -36,6 +36,12 @@ def test_malformed_hostname_is_rejected_in_arguments_files_and_stdin(verb: str, 
         assert "is not a valid host" in result.stderr
 
 
+def test_ignored_columns_of_a_file_of_hosts_are_named_once(tmp_path: Path) -> None:
+    (tmp_path / "hosts.csv").write_text("Host,SSH Port,Role\n127.0.0.1,2222,primary\n")
+    done = run("inspect", "--from", str(tmp_path / "hosts.csv"))
+    assert done.stderr.count("these columns were ignored: SSH Port, Role.") == 1
+
+
 def test_inspect_command_skips_the_local_host() -> None:
     result = run("inspect", "127.0.0.1", "--json")
     report = json.loads(result.stdout)

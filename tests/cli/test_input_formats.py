@@ -1,6 +1,8 @@
 """Settings, times and policy requests as administrators type them, against a real node."""
 
 import json
+import re
+import shlex
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -239,3 +241,44 @@ def test_pasted_list_entries_are_normalized_on_add_and_remove(service: Service) 
     assert entries() == set()
     refused = run(service, "greylist", "lists", "add", "allow", "client-name", "192.0.2.7")
     assert (refused.exit_code, "write the client 192.0.2.7/32" in refused.stderr) == (4, True)
+
+
+@pytest.mark.parametrize(("about", "exempt"), [("client", "allow"), ("recipient", "opt-out")])
+def test_printed_command_imports_a_list_with_unknown_cells(
+    service: Service, tmp_path: Path, about: str, exempt: str
+) -> None:
+    file = tmp_path / "our partners.csv"
+    file.write_text("Domäne;Firma\na.example;Partner Ltd\nb.example;greylist\n")
+    for options in (["--watch"], []):
+        refused = run(service, "greylist", "lists", "import", "--about", about, "--name", "p", *options, str(file))
+        assert refused.exit_code == Rejected.exit_code
+        assert "line 2: 'Partner Ltd' may be a comment" in refused.stderr
+        assert ("--watch" in refused.stderr) == bool(options)
+    assert service.node.greylist.lists.files() == []
+    (command,) = re.findall("`raftcluster (.*)`", refused.stderr)
+    assert CliRunner().invoke(main, shlex.split(command)).exit_code == 0
+    entries = {each["pattern"]: each for each in service.node.greylist.lists.show()["entries"]}
+    assert [entries["a.example"][key] for key in ("effect", "comment", "file")] == [exempt, "Partner Ltd", "p"]
+    assert entries["b.example"]["effect"] in ("greylist", "opt-in")
+
+
+def test_config_set_keeps_the_spelling_of_a_number_or_refuses_it(service: Service) -> None:
+    for text in ("1.10", "12e3"):
+        assert "--text" in run(service, "config", "set", "version", text).stderr
+    assert service.node.config.get("version") is None
+    for words, value in ((["1.10", "--text"], "1.10"), (["1.1"], 1.1), (["2.0"], 2.0), (["0.00001"], 0.00001)):
+        assert run(service, "config", "set", "version", *words).exit_code == 0
+        assert service.node.config.get("version") == value
+
+
+def test_config_list_points_to_the_command_that_lists_the_keys(service: Service) -> None:
+    service.node.config.set("color", "red")
+    command = re.findall("`raftcluster (.*?)`", run(service, "config", "list").stderr)[0]
+    assert "color" in CliRunner().invoke(main, shlex.split(command)).stdout
+
+
+def test_members_add_takes_an_address_and_says_that_the_host_has_yet_to_join(service: Service) -> None:
+    done = run(service, "members", "add", "mx3", "127.0.0.3")
+    assert done.exit_code == 0, done.stderr
+    assert "mx3 is invited, and becomes a member when it joins" in done.stderr
+    assert run(service, "members", "add", "mx4", "no address").exit_code == Rejected.exit_code

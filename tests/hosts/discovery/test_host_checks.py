@@ -54,11 +54,14 @@ def test_malformed_host_argument_is_rejected(text: str) -> None:
 
 @pytest.mark.parametrize("separator", [" ", "\t", ",", ", ", ";", "; "])
 def test_hosts_in_a_file_have_the_separators_of_a_roster(separator: str) -> None:
-    assert [each.name for each in hosts_in_file(f"mx1{separator}mx2{separator}", "hosts.txt")] == ["mx1", "mx2"]
+    assert [each.name for each in hosts_in_file(f"mx1{separator}mx2{separator}", "hosts.txt").sightings] == [
+        "mx1",
+        "mx2",
+    ]
 
 
 def test_hosts_are_read_from_a_file() -> None:
-    found = hosts_in_file("# the old ones\nmx1 mx2:9778 # and\n\nadmin@mx3\n", "hosts.txt")
+    found = hosts_in_file("# the old ones\nmx1 mx2:9778 # and\n\nadmin@mx3\n", "hosts.txt").sightings
     assert [(each.name, each.port, each.user) for each in found] == [
         ("mx1", None, ""),
         ("mx2", 9778, ""),

@@ -94,21 +94,21 @@ def allowed(lists: GreylistLists) -> str:
 
 @pytest.mark.parametrize(("about", "line", "entry"), VALID_LINES)
 def test_valid_line_is_parsed_into_a_normalized_entry(about: str, line: str, entry: str) -> None:
-    entries, skipped = parse(line, about, "allow")
+    entries, skipped, *_ = parse(line, about, "allow")
     (((_, kind, pattern), (effect, comment)),) = entries.items()
     assert (f"{effect} {kind} {pattern} {comment}".strip(), skipped) == (entry, [])
 
 
 @pytest.mark.parametrize(("about", "line", "why"), INVALID_LINES)
 def test_invalid_line_is_reported_and_the_other_lines_are_parsed(about: str, line: str, why: str) -> None:
-    entries, skipped = parse(f"# first\n\n{line}\nnext.example", about, "allow")
+    entries, skipped, *_ = parse(f"# first\n\n{line}\nnext.example", about, "allow")
     assert [pattern for _, _, pattern in entries] == ["next.example"]
     assert skipped[0].line == 3
     assert why in skipped[0].why
 
 
 def test_first_of_two_conflicting_lines_wins() -> None:
-    entries, (skipped,) = parse("a.example greylist\na.example\nb.example # ours\nb.example", "client", "allow")
+    entries, (skipped,), *_ = parse("a.example greylist\na.example\nb.example # ours\nb.example", "client", "allow")
     assert list(entries.values()) == [("greylist", ""), ("allow", "ours")]
     assert skipped.line == 2
 
@@ -133,7 +133,7 @@ def test_fast_network_parsing_agrees_with_ipaddress(address: IPv4Address | IPv6A
 @given(st.lists(PIECES | st.characters(codec="utf-8", exclude_characters="\n")).map("".join), st.sampled_from(ABOUT))
 def test_parser_never_silently_drops_an_entry(line: str, about: str) -> None:
     try:
-        entries, skipped = parse(f"a.example\nb.example\n{line}", about, "allow")
+        entries, skipped, *_ = parse(f"a.example\nb.example\n{line}", about, "allow")
     except Rejected:
         assert "\ufffd" in line
         return
@@ -332,7 +332,7 @@ def test_extended_patterns_require_their_feature_flag() -> None:
 
 @pytest.mark.parametrize("line", ["192.0.2.3-192.0.2.7", "192.0.2.3 - 192.0.2.7 OK # ours"])
 def test_ip_range_is_converted_to_cidr_networks(line: str) -> None:
-    entries, (reversed_,) = parse(f"{line}\n192.0.2.9-192.0.2.8", "client", "allow")
+    entries, (reversed_,), *_ = parse(f"{line}\n192.0.2.9-192.0.2.8", "client", "allow")
     assert [pattern for _, _, pattern in entries] == ["192.0.2.3/32", "192.0.2.4/30"]
     assert "the lower one first" in reversed_.why
 

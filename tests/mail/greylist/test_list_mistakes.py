@@ -41,7 +41,7 @@ def test_refusal_names_a_spelling_that_matches(host, kind, written, meant):
     with pytest.raises(Rejected, match="matches no ordinary mail") as caught:
         lists.add("allow", kind, written)
     right = caught.value.remedy.split()[-1]
-    entries, (skipped,) = parse(written, kind, "allow")
+    entries, (skipped,), *_ = parse(written, kind, "allow")
     assert not entries
     assert right in skipped.why
 
@@ -96,7 +96,7 @@ def test_unusual_but_valid_sender_is_accepted(host, address):
 def test_network_with_placeholders_is_refused_with_its_spelling(host, written, network):
     with pytest.raises(Rejected, match=f"write the client {network}"):
         make_lists(host).add("allow", "client-name", written)
-    entries, (skipped,) = parse(written, "client", "allow")
+    entries, (skipped,), *_ = parse(written, "client", "allow")
     assert not entries
     assert network in skipped.why
 

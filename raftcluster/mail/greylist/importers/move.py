@@ -27,7 +27,7 @@ from raftcluster.mail.greylist.importers.rows import InventoryRows
 from raftcluster.mail.greylist.importers.sources import check_text
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting, to_setting
 from raftcluster.mail.greylist.lists.patterns import to_new_pattern
-from raftcluster.mail.greylist.lists.rules import normal_pattern
+from raftcluster.mail.greylist.lists.rules import ALLOW, OPT_OUT, RECIPIENT, normal_pattern
 from raftcluster.mail.greylist.machine.clients import ClientRecord
 from raftcluster.mail.greylist.machine.record import HEAD
 from raftcluster.mail.greylist.machine.settings import Settings, access_line_waits_of, waits_of
@@ -273,8 +273,10 @@ class _Move:
     def take_lists(self) -> list[dict[str, Value]]:
         taken = []
         for path, about in self._found.lists:
+            effect = OPT_OUT if about == RECIPIENT else ALLOW  # The predecessor uses the file as a whitelist.
+            load = partial(self._greylist.lists.load, about=about, effect=effect, dry_run=self._dry_run)
             try:
-                result = report_of(self._greylist.lists.load, path, about=about, dry_run=self._dry_run, **self._origin)
+                result = report_of(load, path, **self._origin)
             except Rejected as error:
                 self._found.skip(str(path), error)
                 continue

@@ -8,14 +8,13 @@ order of day and month that the other dates of its file show.
 import math
 import re
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from functools import lru_cache
-from itertools import compress
+from itertools import islice, tee
 from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.sheets import Sheet
+from raftcluster.internal.sheets import CLEAR, Sheet
 from raftcluster.internal.text_files import REPLACEMENT, not_text
 from raftcluster.internal.throttling.progress import counted
 from raftcluster.mail.greylist.importers.inventory import (
@@ -37,10 +36,7 @@ _TITLES: Final = {
     "last": "last lastseen lastms updated",
     "passed": "passed status state",
 }
-"""The accepted header names for each column.
-
-If a header line has several names for the same column, the name that is listed first here wins.
-"""
+"""The accepted titles of each column. If a header has several for the same column, the one listed first wins."""
 _PASSED: Final = {
     **dict.fromkeys(["", *"yes y true t passed pass white whitelisted allowed known verified".split()], True),
     **dict.fromkeys("no n false f grey gray greylisted graylisted waiting pending deferred new".split(), False),
@@ -71,19 +67,27 @@ def read(sources: list[str], config: Path | None, progress: Callable[[str], None
 
 def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
     """Add the triplets of one file. Without a header, its columns are in the order of `_TITLES`."""
-    sheet = Sheet(lines, source, _TITLES, ["client", *_ADDRESSES], _is_triplet, separators="\t;,| ")
-    if any(MAGIC in line for _, line in sheet.top):
+    (lines,) = tee(lines, 1)  # Each further `tee` looks ahead.
+    if any(MAGIC in line for line in islice(tee(lines, 1)[0], 10)):
         raise Rejected(f"{source} is a raftcluster export", subject=source, remedy="use `greylist import` to read it")
-    if titles := sum(number < sheet.header_line for number, _ in sheet.top):
-        found.notes.append(f"{source}: lines above the header were ignored: {titles}.")
-    if sheet.ignored_titles:
-        found.notes.append(f"{source}: these columns were ignored: {', '.join(sheet.ignored_titles):.300}.")
-    sheet.columns = sheet.columns or list(_TITLES)
+    sheet = Sheet(tee(lines, 1)[0], source, _TITLES, _weigh, also="| ")
+    has_header = sum(map(bool, sheet.titles)) > (1 if sheet.columns else 2) or "recipient" in str(sheet.titles).lower()
+    if has_header:
+        if sheet.first_line and not sheet.has_rival and sheet.place not in sheet.columns.values():
+            sheet.columns.setdefault("client", sheet.place)
+        if missing := [each for each in ("client", *_ADDRESSES) if each not in sheet.columns]:
+            problem = f"the header {', '.join(sheet.titles)!r:.200} does not say which column is the {missing[0]}"
+            raise sheet.error(sheet.header_line, problem, f"write {' and '.join(missing)} above the right columns")
+        found.notes += sheet.ignored(source)
+    else:
+        sheet.header_line *= bool(sheet.first_line)  # A file without any client has no title either.
+        sheet.titles, sheet.columns = [], {column: at for at, column in enumerate(_TITLES)}
+    places = sheet.columns.values()
     has_more = False
     orders: set[str] = set()
     ambiguous: dict[int, dict[str, str]] = {}
-    for number, _, cells in sheet.rows():
-        if REPLACEMENT in "".join(compress(cells, sheet.columns)):
+    for number, cells in sheet.rows(lines):
+        if REPLACEMENT in "".join(cells) and any(REPLACEMENT in "".join(cells[at : at + 1]) for at in places):
             raise not_text(source, number)
         try:
             row = sheet.by_column(cells)
@@ -94,7 +98,7 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
             else:
                 found.triplets.append(_triplet(row))
             orders.update([each[0] for each in readings if len(each) == 1])
-            has_more = has_more or any(cells[len(sheet.columns) :])
+            has_more = has_more or (not has_header and any(cells[len(_TITLES) :]))
         except ROW_ERRORS as error:
             found.skip_row(f"{source} line {number}", error)
             if found.unnamed and not found.triplets and not ambiguous:
@@ -139,13 +143,12 @@ def _address(cell: str) -> bytes:
     return (cell[:-1].rpartition("<")[2] if cell.endswith(">") else cell).encode()
 
 
-def _is_triplet(cells: list[str]) -> bool:
-    """Return True for cells with a client and a mail address. A title may have either."""
-    for cell in cells:
-        with suppress(*ROW_ERRORS):
-            _client(cell)
-            return "@" in "".join(cells)
-    return False
+def _weigh(cell: str) -> int:
+    """Return how surely a cell is a client. Three octets may as well be a date."""
+    try:
+        return CLEAR if _client(cell) == cell else 1
+    except ROW_ERRORS:
+        return 0
 
 
 @lru_cache(maxsize=4_096)

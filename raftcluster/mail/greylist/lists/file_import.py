@@ -10,10 +10,10 @@ import secrets
 import shlex
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import count, islice
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
@@ -26,16 +26,12 @@ from raftcluster.internal.text_files import to_text
 from raftcluster.internal.throttling.upload_pace import UploadPace
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
-from raftcluster.mail.greylist.lists.file_syntax import (
-    ABOUT,
-    Entries,
-    SkippedLine,
-    guess_about,
-    parse,
-    possible_patterns,
-)
+from raftcluster.mail.greylist.lists.file_syntax import ABOUT, Entries, guess_about, parse, possible_patterns
 from raftcluster.mail.greylist.lists.file_tables import LIST_FILE_PARTS, FilePart, check_name
 from raftcluster.mail.greylist.lists.machine import CHANGE_ENTRIES
+
+if TYPE_CHECKING:
+    from raftcluster.mail.greylist.lists.api import ListsBackend
 
 LIST_FILE_LINES: Final = 4 * limits.LIST_FILES_ENTRIES
 """Maximum number of lines in a list file, including comments and blank lines."""
@@ -44,23 +40,8 @@ LIST_PART_BYTES: Final = 192 * KIB
 
 A part may exceed this size by its last entry.
 """
-
-
-class FileStore(Protocol):
-    """The steps by which an imported file is downloaded and replaced. `ListsBackend` describes them."""
-
-    def version_of(self, name: str) -> str: ...
-    def is_repetition(self) -> bool: ...
-    @property
-    def part(self) -> Callable[[str, int], Value]: ...
-    @property
-    def put_part(self) -> Callable[[str, int, Value], None]: ...
-    @property
-    def put_file(self) -> Callable[..., int]: ...
-
-
 Lists = Any
-"""Type of the `self` of `load` and `drop`: `GreylistLists` or its proxy, whose `_backend` is a `FileStore`."""
+"""Type of the `self` of `load` and `drop`: `GreylistLists` or its proxy, whose `_backend` is a `ListsBackend`."""
 
 
 @draws_one_id
@@ -83,7 +64,9 @@ def load(
         path: The file to read.
         about: What the patterns are matched against: `client`, `sender` or `recipient`. By default this is inferred
             from the file's name or header, and is `client` if they give no hint.
-        effect: The effect of lines without an action. The default is `allow`, or `opt-out` for recipients.
+        effect: The effect of lines without an action. The default is `allow`, or `opt-out` for recipients. It must be
+            given if the file has cells that are neither patterns nor actions, and no header says that they are
+            comments. They then become comments.
         name: The name under which the entries are stored. The default is the name of the file.
         sync: If true, entries from an earlier import under this name that are no longer in the file are removed,
             including those from another host's file. Otherwise they are kept, as are those that an unreadable
@@ -101,9 +84,9 @@ def load(
     Raises:
         Incomplete: Lines were skipped, and this is no dry run. The others were imported. The error's `result` is the
             dictionary above.
-        Rejected: An argument is invalid, the file is unreadable, too large or an ambiguous sheet, all of its lines are
-            skipped, `about` cannot be inferred, `sync` would replace entries with an empty file, the lists have no
-            capacity left, or another import has changed the file in the meantime.
+        Rejected: An argument is invalid, the file is unreadable or too large, all of its lines are skipped, `about`
+            or `effect` is needed, `sync` would replace entries with an empty file, the lists have no capacity left, or
+            another import has changed the file in the meantime.
     """
     path = Path(path)
     name = path.name if name is None else name
@@ -113,11 +96,17 @@ def load(
     about = about or guess_about(path.name, text)
     if about not in ABOUT:
         raise invalid("about", about, f"give one of {', '.join(ABOUT)}")
-    effect = effect or (rules.OPT_OUT if about == rules.RECIPIENT else rules.ALLOW)
-    rules.check_effect(effect, about)
-    warnings: list[SkippedLine] = []
-    unread: list[tuple[str, str]] = []
-    taken, skipped = parse(text, about, effect, warnings.append, unread.append, str(path))
+    default = rules.OPT_OUT if about == rules.RECIPIENT else rules.ALLOW
+    rules.check_effect(effect or default, about)
+    taken, skipped, warnings, unread, unknown = parse(text, about, effect or default, str(path))
+    if unknown and not effect:
+        options = ["--effect", default, "--about", about, *["--name", name] * (name != path.name), *["--sync"] * sync]
+        options += [*["--dry-run"] * dry_run, *["--reason", reason] * bool(reason)]
+        command = shlex.join(["raftcluster", "greylist", "lists", "import", *options, str(path)])
+        waiting = rules.OPT_IN if default == rules.OPT_OUT else rules.GREYLIST
+        remedy = f"if all such cells are comments, `{command}` exempts the rows that have no action"
+        remedy += f"; with the effect {waiting} they wait"
+        raise Rejected(f"nothing was imported from {path}, {unknown[0]}", subject="effect", remedy=remedy)
     if skipped and not taken:
         raise Rejected(f"{path} has no valid entries; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
     # A failed download or export leaves no entries. A file with a comment may have been emptied on purpose.
@@ -132,7 +121,7 @@ def load(
     if dry_run or not (removed or added):
         revision = self.revision()
     else:
-        revision = _put(self._backend, name, previous, after, _changes(removed, added), author, reason)
+        revision = replace(self._backend, name, previous, before, after, author, reason)
     new = len(after) - len(before) + len(removed)
     report: dict[str, Value] = {
         "name": name,
@@ -177,7 +166,7 @@ def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
     return replace(self._backend, name, previous, before, {}, author, reason)
 
 
-def download(store: FileStore, name: str) -> tuple[str, Entries]:
+def download(store: "ListsBackend", name: str) -> tuple[str, Entries]:
     """Return the version and the entries of an imported file. Both are empty if there is no such file."""
     version = store.version_of(name)
     entries: Entries = {}
@@ -193,13 +182,11 @@ def download(store: FileStore, name: str) -> tuple[str, Entries]:
 
 
 def replace(
-    store: FileStore, name: str, previous: str, before: Entries, after: Entries, author: str, reason: str
+    store: "ListsBackend", name: str, previous: str, before: Entries, after: Entries, author: str, reason: str
 ) -> int:
     """Replace version `previous` of an imported file with the entries `after`. Return the lists' new revision."""
-    return _put(store, name, previous, after, _changes(*_difference(before, after)), author, reason)
-
-
-def _put(store: FileStore, name: str, previous: str, after: Entries, changes: Value, author: str, reason: str) -> int:
+    differences = zip(("removed", "added"), _difference(before, after), strict=True)
+    changes = [_change(what, entries) for what, entries in differences if entries]
     version = secrets.token_hex(16) if after else ""
     pace = UploadPace(LIST_PART_BYTES)
     for number, (part, size) in enumerate(_parts(after, pace)):
@@ -216,10 +203,6 @@ def _difference(before: Entries, after: Entries) -> tuple[Entries, Entries]:
     removed = before.copy()
     added = {key: entry for key, entry in after.items() if removed.pop(key, None) != entry}
     return removed, added
-
-
-def _changes(removed: Entries, added: Entries) -> list[Value]:
-    return [_change(what, entries) for what, entries in (("removed", removed), ("added", added)) if entries]
 
 
 def _change(what: str, entries: Entries) -> list[Value]:

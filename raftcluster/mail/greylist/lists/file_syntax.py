@@ -5,7 +5,8 @@ tables, all with one grammar:
 
     pattern [action] [# comment]
 
-It also reads a sheet, whose header names the columns `pattern`, `action` and `comment`.
+It also reads a sheet. Its patterns are in the column that has patterns, and an action counts in any column. No rule can
+tell `192.0.2.7;Partner` from `192.0.2.7;Blocklist`, so only the header or the user can say that a cell is a comment.
 
 A line that is unclear, or would mean something different here than in its original program, is skipped with a reason,
 because guessing could exempt mail that the file rejects. A line that merely matches different mail here is imported
@@ -13,16 +14,16 @@ with a warning (see `pitfalls`).
 """
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import ip_network
-from itertools import islice
+from itertools import zip_longest
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import to_networks
 from raftcluster.internal.limits import NAME_BYTES
-from raftcluster.internal.sheets import Sheet, split_cells
+from raftcluster.internal.sheets import CLEAR, COMMENT, DATA, NO_ROW, Sheet
 from raftcluster.internal.text_files import REPLACEMENT, not_text
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
@@ -42,29 +43,30 @@ _LINE: Final = re.compile(
                    | [^\s#;,@]*+ (?<=[-._=]) \# [^\s;,@]*+ @ [^\s#;,]*      # bounce-#@example.org
                    | [^\s#;,]* )
         (?P<gap> [\s;,]* ) (?P<action> [^#]* ) (?: \# (?P<comment>.*) )?""",
-    re.VERBOSE,
+    re.VERBOSE | re.DOTALL,
 )
 _POSTFIX_ACTION: Final = re.compile(
     r"(?:dunno|reject|defer|discard|hold|warn|info|filter|prepend|redirect|bcc|(?!\w*grey)\w+_\w+|[45]\d\d)(?=\s|$)",
     re.IGNORECASE,
 )
-"""Matches an action of Postfix that has no equivalent here."""
-_VERDICT: Final = re.compile(
-    r"\b(?:(?:dunno|reject|defer|discard|hold|block|deny|blacklist|permit|allow|whitelist)(?:ed|_\w+)?"
-    r"|ok|gr[ae]ylist\w*|opt-\w+|check_\w+)\b",
-    re.IGNORECASE,
+"""Matches an action of Postfix that has no equivalent here, in a place where only an action can be."""
+_POSTFIX_CELL: Final = re.compile(
+    r"""(?i: (?:dunno|reject|defer|discard) (?:\s|$) | (?:reject|defer|permit|check|warn_if)_ | (?:hold|warn|info)$
+           | (?:filter|prepend|redirect|bcc) \s+ \S*[:@] | [45]\d\d \s+ (?:[a-z]|[45]\.\d) ) | (?:HOLD|WARN|INFO)\s""",
+    re.VERBOSE,
 )
-"""Matches a word that says what to do with mail. In a column that would be ignored, it makes a sheet ambiguous."""
+"""Matches such an action in any cell, where `Filter Systems Ltd` or the row number 450 is none."""
+_TABLE_LINE: Final = re.compile(r"[^\s#;,]+[ \t]+(?:OK|DUNNO|REJECT|permit)\b[^\t]*\s*(?:#.*)?$")
+"""Matches a line that shows a file to be a table of Postfix, where an unknown word is a restriction class."""
 _CONTINUATION: Final = re.compile(rf"\s+(?:(?:ok|permit|\w*grey\w*)(?=\s|$)|{_POSTFIX_ACTION.pattern})", re.IGNORECASE)
 """Matches an indented line that continues the previous one, as in Postfix.
 
 Other programs ignore indentation, so a line counts as a continuation only if it starts with an action.
 """
-_NO_ENTRY: Final = re.compile(r""""?#|;\s[^;]*$|[\s,;"]*$""")
-"""Matches a comment or an empty row. In `;a;b`, the first cell is empty."""
 _CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES
 """Number of characters kept of a continued line: enough for its pattern and the start of its action."""
-_GREYLISTING: Final = re.compile(r"(check_|do_)?(gr[ae]ylist(ing)?|postgrey|sqlgrey)|check_policy_service\s.*")
+_ALLOWING: Final = ("ok", "permit", "allow", "whitelist", rules.OPT_OUT)
+_GREYLISTING: Final = re.compile(r"(check_|do_)?(gr[ae]ylist(ing)?|postgrey|sqlgrey)|opt-in|check_policy_service\s.*")
 _INVISIBLE: Final = re.compile("[\xad\u200b\u200e\u200f\u2060]")
 """Invisible characters that come with text copied from web pages."""
 _NUMERIC: Final = re.compile(r"\[?[0-9][0-9.*/\]-]*|.*:.*")
@@ -76,25 +78,16 @@ _PLAIN_DOMAIN: Final = re.compile(r"(?![0-9]++\.[0-9x])(?:[a-z0-9_-]{1,63}+\.)*+
 """Matches a domain of any length that cannot be a misspelled network, such as `192.0.2.x`."""
 _WORD: Final = re.compile(r"(?!(?i:unknown|localhost)$)[^.@:/*<]+")
 """Matches a pattern that may as well be a title or the number of a row."""
-_CLIENT_TITLES: Final = (
-    "client|clientip|clientaddress|clientname|ip|ipaddress|ipv4|ipv6|iprange|network|subnet|cidr|host|hostname|server"
-)
-_MAIL_TITLES: Final = "email|emailaddress|mail|mailaddress|mailbox"
-_PATTERN_TITLES: Final = {
-    rules.CLIENT: f"{_CLIENT_TITLES}|domain|domainname|address sender|senderdomain|recipient|{_MAIL_TITLES}",
-    rules.SENDER: f"sender|senderaddress|senderdomain|from {_MAIL_TITLES}|domain|domainname address",
-    rules.RECIPIENT: f"recipient|recipientaddress|recipientdomain|rcpt {_MAIL_TITLES}|domain|domainname address",
-}
-_OTHER_TITLES: Final = {
-    "netmask": "netmask|mask|subnetmask|prefix|prefixlength",
+_WORD_ENTRY: Final = re.compile(r"[\w-]+[\s;,]+(?:OK|DUNNO|REJECT|ok|permit|\w*greylist)[\s;,]*(?:#|$)")
+"""Matches such a pattern with an action, as in `edu OK`, but not the title `IP whitelist`."""
+_SHORT_NUMBER: Final = re.compile(r"\d+(?:[.:]\d+){1,2}")
+"""Matches a partial address that may as well be a date or a time."""
+_TITLES: Final = {
+    "netmask": "netmask mask subnetmask prefix prefixlength",
     "action": "action effect policy",
     "comment": "comment comments note notes remark remarks description reason",
 }
-_HINTS: Final = {
-    rules.CLIENT: ("client", "cidr"),
-    rules.SENDER: ("sender",),
-    rules.RECIPIENT: ("recipient", "rcpt"),
-}
+_HINTS: Final = {rules.CLIENT: ("client", "cidr"), rules.SENDER: ("sender",), rules.RECIPIENT: ("recipient", "rcpt")}
 
 
 class SkippedLine(NamedTuple):
@@ -105,85 +98,75 @@ class SkippedLine(NamedTuple):
     why: str
 
 
+class Parsed(NamedTuple):
+    """What a file says."""
+
+    entries: Entries
+    skipped: list[SkippedLine]
+    warnings: list[SkippedLine]
+    unread: list[tuple[str, str]]
+    """The pattern and the text of each skipped line that may stand for an entry, unlike a line with REJECT."""
+    unknown: list[str]
+    """A description of the first cell that was taken for a comment without a header saying so, if there is one."""
+
+
 def guess_about(file_name: str, text: str) -> str:
     """Infer which part of a mail a file's patterns apply to, from its name or its header. The default is the client.
 
     Raises `Rejected` if the name suggests more than one part, or if nothing suggests one and the file contains mail
     addresses.
     """
-    named = _named_in(file_name)
+    named = [about for about, hints in _HINTS.items() if any(hint in file_name.lower() for hint in hints)]
     has_addresses = False
     if not named:
-        sheet = _find_header(text.split("\n"), file_name, rules.CLIENT)
-        if sheet.header_line:
-            place = sheet.columns.index("pattern")
-            named = _named_in(sheet.titles[place])
-            has_addresses = "@" in text and any("@" in "".join(row[place : place + 1]) for _, _, row in sheet.rows())
-        else:
-            has_addresses = bool(re.search(r"^[ \t]*[^\s#;,@]*@", text, re.MULTILINE))
-    if len(named) == 1:
-        return named[0]
-    if named or has_addresses:
-        raise Rejected(
-            f"{file_name} may be about senders or about recipients",
-            subject="about",
-            remedy="give --about sender, recipient or client",
-        )
-    return rules.CLIENT
+        rows = _Rows(text, file_name, "")
+        sheet = rows.sheet
+        title = "".join(sheet.titles[sheet.place : sheet.place + 1]).lstrip("# ").lower()
+        named = [about for about, hints in _HINTS.items() if title.startswith(hints) and not re.search(r"ip\b", title)]
+        has_addresses = "@" in text and any("@" in rows.read(*each)[0] for each in rows if "@" in each[1])
+    if len(named) > 1 or (has_addresses and not named):
+        remedy = "give --about sender, recipient or client"
+        raise Rejected(f"{file_name} may be about senders or about recipients", subject="about", remedy=remedy)
+    return named[0] if named else rules.CLIENT
 
 
-def parse(
-    text: str,
-    about: str,
-    effect: str,
-    on_warning: Callable[[SkippedLine], None] = lambda line: None,
-    on_unread: Callable[[tuple[str, str]], None] = lambda line: None,
-    name: str = "the list",
-) -> tuple[Entries, list[SkippedLine]]:
-    """Return the entries of the file `name`, and the lines that were skipped.
+def parse(text: str, about: str, effect: str, name: str = "the list") -> Parsed:
+    """Read the file `name`. `effect` applies to lines without an action.
 
-    `effect` applies to lines without an action. `on_unread` gets the pattern and the text of each skipped line that may
-    stand for an entry, unlike a line with REJECT. Raises `Rejected` if the file is an ambiguous sheet, if a pattern is
-    not text, or if there are too many entries or skipped lines.
+    Raises `Rejected` if a quote is not closed, if a pattern is not text, or if there are too many entries or lines.
     """
-    lines = (text if text.isascii() else _INVISIBLE.sub("", text)).split("\n")
-    sheet = _find_header(lines, name, about)
-    above = sheet.header_line or int(lines[0][:-1] == "sep=")
-    rows = _rows(sheet, effect, on_warning) if len(sheet.columns) > 1 else _lines(lines, above)
-    entries: Entries = {}
-    skipped: list[SkippedLine] = []
-    lacks_header: Rejected | None = None
-    separated = 0
+    rows = _Rows(text, name, about)
+    sheet = rows.sheet
+    entries, skipped, warnings, unread, unknown = parsed = Parsed({}, [], [], [], [])
+    if sheet.has_rival:
+        why = f"several columns have patterns, and column {sheet.place + 1} is taken; the title pattern picks another"
+        warnings.append(SkippedLine(sheet.header_line or sheet.first_line, " ".join(sheet.titles)[:200], why))
     conditions = 0
     expressions = 0
     which = rules.list_of(effect)
     plain = (effect, "")
     most = limits.LIST_FILES_ENTRIES
-    for number, line, cells in rows:
+    for number, line in rows:
         if len(entries) > most or len(skipped) > most:
             fault = f"the file has more than {most} entries, or as many other lines"
             raise Rejected(fault, subject=f"line {number}", remedy="shorten it")
-        kind = None if cells or conditions or not ("." in line or ":" in line) else _plain_kind(line, about)
+        kind = None if sheet.place or conditions or not ("." in line or ":" in line) else _plain_kind(line, about)
         if kind and entries.setdefault((which, kind, line), plain) == plain:
             continue
-        written = action = ""
-        shown = line[: rules.PATTERN_BYTES]
+        written, actions, comment, other = rows.read(number, line)
+        shown = line.strip()[: rules.PATTERN_BYTES]
+        if REPLACEMENT in written:
+            raise not_text(name, number)
         try:
-            if cells:
-                written, action, comment = _from_row(sheet.by_column(cells))
-            else:
-                written, separator, action, comment = _split(line, effect)
-                if conditions or written.lower() in ("if", "endif"):
-                    conditions = max(0, conditions + (written.lower() == "if") - (written.lower() == "endif"))
-                    raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
-                separated += bool(separator)
-                if separator and not (written and _is_action(action)):
-                    action = ""
-                    problem, remedy = "it has cells, but no header says what they are", _header_remedy(line, separator)
-                    lacks_header = lacks_header or sheet.error(number, problem, remedy)
-                    raise Rejected(problem, remedy=remedy)
-            own = _effect(action.lower(), effect) if action else effect
-            if cells or not action:
+            if conditions or written.lower() in ("if", "endif"):
+                conditions = max(0, conditions + (written.lower() == "if") - (written.lower() == "endif"))
+                raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
+            if sheet.place:
+                sheet.check_is_no_comment(line)
+            own, *opposite = {_effect(each.lower(), effect) for each in actions} or [effect]
+            if opposite:
+                raise Rejected("its actions contradict each other", remedy="remove one of them")
+            if sheet.has_header or other or not actions:
                 _refuse_single_word(_unquote(written))
             for kind, pattern in _new_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
@@ -197,20 +180,19 @@ def parse(
                 if (is_expression or kind == rules.SENDER) and (
                     why := list_warning(kind, pattern if is_expression else _unquote(written))
                 ):
-                    on_warning(SkippedLine(number, shown, why))
+                    warnings.append(SkippedLine(number, shown, why))
+            if other and not unknown:
+                unknown.append(f"line {number}: {other!r:.60} may be a comment, or say what to do with {written:.80}")
         except Rejected as error:
             skipped.append(SkippedLine(number, shown, str(error)))
-            if not (conditions or written.lower() == "endif" or written[:1] == "!" or _POSTFIX_ACTION.match(action)):
-                on_unread((written, shown))
-        if REPLACEMENT in written:
-            raise not_text(name, number)
-    if lacks_header and 2 * separated >= len(entries) + len(skipped):  # Otherwise it is a list with a few wrong lines.
-        raise lacks_header
-    return entries, skipped
+            is_foreign = written.lower() == "endif" or written[:1] == "!" or any(map(_POSTFIX_ACTION.match, actions))
+            if not (conditions or is_foreign):
+                unread.append((written, shown))
+    return parsed
 
 
 def possible_patterns(unread: Iterable[tuple[str, str]], about: str) -> set[tuple[str, str]] | None:
-    """Return each (kind, pattern) that the lines from `on_unread` may stand for, or None if that could be any."""
+    """Return each (kind, pattern) that the lines in `Parsed.unread` may stand for, or None if that could be any."""
     found: set[tuple[str, str]] = set()
     for written, line in unread:
         try:
@@ -232,98 +214,107 @@ def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
     return [(rules.CLIENT, to_pattern(rules.CLIENT, each)) for each in networks] or [_pattern(written, about)]
 
 
-def _named_in(name: str) -> list[str]:
-    return [about for about, hints in _HINTS.items() if any(hint in name.lower() for hint in hints)]
+class _Rows:
+    """The numbered lines of a file, without its titles and comments. It can be iterated once."""
+
+    def __init__(self, text: str, name: str, about: str) -> None:
+        lines = (text if text.isascii() else _INVISIBLE.sub("", text)).split("\n")
+        titles = {"pattern": f"pattern {about}", **_TITLES}
+        self.sheet = sheet = Sheet(lines, name, titles, lambda cell: _weigh(cell, about))
+        if not (sheet.has_header or sheet.place):
+            _join_continuations(lines)
+        self._lines = enumerate(lines, 1)
+        self._is_table = "\t" in text and not sheet.has_header and any(map(_TABLE_LINE.match, lines))
+        # One answer of the user can explain a column `action` that says `Accept` throughout, but not a mixed one.
+        self._action = at = sheet.columns.get("action", -1) if sheet.has_header else -1
+        self._is_mixed = at >= 0 and len({"".join(cells[at : at + 1]) for _, cells in sheet.rows(lines)}) > 1
+
+    def __iter__(self) -> Iterator[tuple[int, str]]:
+        sheet = self.sheet
+        header = None
+        for number, line in self._lines:
+            if number == sheet.header_line and (sheet.first_line or sheet.columns):
+                header = line
+            elif line == header or NO_ROW.match(line) or (COMMENT.match(line) and not self._has_data(line)):
+                continue  # Joined files repeat the header.
+            elif number >= sheet.first_line or (self._has_data(line) and (header or not sheet.has_header)):
+                yield number, line
+
+    def _has_data(self, line: str) -> bool:
+        """Return True if what seems a title or a comment has something like a pattern, or an action beside a word."""
+        cells = [*filter(None, self.sheet.split(0, line[:1000], self.sheet.separator)[self.sheet.place :]), ""]
+        is_data = DATA.match(cells[0]) or (self.sheet.has_header and any(map(_is_action, cells[1:])))
+        return bool(is_data and (self.sheet.place or not COMMENT.match(line)))
+
+    def read(self, number: int, line: str) -> tuple[str, list[str], str, str]:
+        """Return the pattern of the current row, its actions, its comment, and any cell of unknown meaning."""
+        sheet = self.sheet
+        written, gap, action, comment = _split(text := line.strip())
+        is_quoted = text.startswith('"') and not re.match(r'"(?:[^"\\]|\\.)*"@', text)
+        if sheet.place or is_quoted or (sheet.has_header and sheet.separator in line and not written.endswith("/")):
+            cells = sheet.split(number, line, sheet.separator, self._lines)
+            written = "".join(cells[sheet.place : sheet.place + 1])
+            written, _, action, comment = _split(written) if re.search(r"\s", written) else (written, "", "", "")
+        elif not (separator := gap.strip()[:1] or "\t" * ("\t" in gap)) or self._is_plain(separator, action, comment):
+            return written, [action] if action else [], comment, ""
+        else:  # A regular expression may have a comma, and the lines of a typed list may differ in their separators.
+            cells = [written, *sheet.split(number, text[len(written) :], separator, self._lines)[1:]]
+            action = comment = ""
+        actions, comments, unknown = [action] if action else [], [comment], []
+        for at, (cell, meaning) in enumerate(zip_longest(cells, sheet.meanings, fillvalue="")):
+            if not cell or at == sheet.place:
+                continue
+            word, _, remark = map(str.strip, cell.partition("#"))
+            if _is_action(word) or (word and at == self._action and self._is_mixed):
+                actions.append(word)
+                comments.append(remark)
+            elif meaning == "netmask":
+                written = f"{written.removesuffix('/' + cell.lstrip('/'))}/{cell.lstrip('/')}"
+            elif meaning == "comment" or not word:
+                comments.append(cell if meaning == "comment" else remark)
+            else:
+                unknown.insert(0 if at == self._action else len(unknown), cell)
+        return written, actions, ", ".join([*filter(None, comments)] or unknown), "".join(unknown[:1])
+
+    def _is_plain(self, separator: str, action: str, comment: str) -> bool:
+        """Return True if what follows a pattern and a separator is only an action and a `#` comment, and not cells."""
+        if self.sheet.has_header:
+            return False
+        if not action:  # In `192.0.2.7;#4711;greylist`, a ticket's number is followed by an action.
+            return separator == "\t" or comment.startswith(" ") or separator not in comment
+        is_class = self._is_table and separator == "\t" and not action[:2].istitle()
+        return separator not in action and (is_class or (_is_action(action) and comment.startswith(" ")))
 
 
-def _find_header(lines: list[str], name: str, about: str) -> Sheet:
-    titles = {"pattern": f"pattern entry|{_PATTERN_TITLES[about]}", **_OTHER_TITLES}
-    return Sheet(lines, name, titles, ["pattern"], _is_entry)
-
-
-def _is_entry(cells: list[str]) -> bool:
-    """Return True for cells that have a pattern, or a top-level domain and its action."""
-    has_action = len(cells) == 2 and cells[0].islower() and _is_verdict(cells[1])
-    return has_action or any(_is_pattern(cell.split()[0]) for cell in cells)
-
-
-def _is_verdict(cell: str) -> bool:
-    """Return True for a cell such as `blocked` or `REJECT spam`, but not for `Block & Sons`."""
-    found = _VERDICT.match(cell)
-    return found is not None and (found[0] == cell or found[0].isupper())
-
-
-def _is_pattern(word: str) -> bool:
-    """Return True if a word is a pattern for any part of a mail, and could not be a title."""
-    for about in (rules.CLIENT, rules.SENDER):
-        with suppress(Rejected):
-            return bool(to_patterns(word, about)) and not _WORD.fullmatch(word.rstrip("."))
-    return False
-
-
-def _rows(sheet: Sheet, effect: str, on_warning: Callable[[SkippedLine], None]) -> Iterator[tuple[int, str, list[str]]]:
-    """Yield the rows of a sheet. Raises `Rejected` if its actions seem to be in a column that would be ignored."""
-    ignored = [] if "action" in sheet.columns else [at for at, column in enumerate(sheet.columns) if not column]
-
-    def check(number: int, cells: list[str]) -> None:
-        for at, cell in enumerate(cells):
-            is_overlooked = at in ignored and _is_verdict(cell)
-            if is_overlooked and not (_is_action(cell) and _effect(cell.lower(), effect) == effect):
-                problem = f"{cell!r:.40} may be an action, but no column has the title action"
-                raise sheet.error(number, problem, f"give that title to column {at + 1}, or to an empty one")
-
-    if ignored and sheet.ignored_titles:
-        check(sheet.header_line, sheet.titles)
-        why = f"these columns are ignored; as no column has the title action, all rows get the effect {effect}"
-        on_warning(SkippedLine(sheet.header_line, ", ".join(sheet.ignored_titles)[: rules.PATTERN_BYTES], why))
-    for number, line, cells in sheet.rows():
-        check(number, cells)
-        yield number, line, cells
-
-
-def _from_row(row: dict[str, str]) -> tuple[str, str, str]:
-    """Return the pattern, the action and the comment of a sheet's row."""
-    if not (written := row.get("pattern")):
-        raise Rejected("it has no pattern", remedy="fill it in, or delete the row")
-    if (netmask := row.get("netmask", "").removeprefix("/")) and not written.endswith(f"/{netmask}"):
-        written = f"{written}/{netmask}"
-    return written, row.get("action", "").partition("#")[0].strip(), row.get("comment", "")
-
-
-def _split(line: str, effect: str) -> tuple[str, str, str, str]:
-    """Return the pattern of a line, the comma or semicolon after it if there is one, the action and the comment."""
+def _split(line: str) -> tuple[str, str, str, str]:
+    """Return the pattern of a line, the gap after it, the action and the comment."""
     found = _LINE.fullmatch(line)
-    assert found is not None, "the grammar covers every line that is no comment"
+    assert found is not None, "the grammar covers every line"
     written, gap, action, comment = found.groups("")
-    separator = gap.strip()[:1]
-    action = action.strip().strip(' \t,;"')
-    # Published blocklists have lines such as `192.0.2.0/24 ; SBL123`. With this effect, such a line exempts nobody.
-    if effect == rules.GREYLIST and gap == " ; " and ";" not in action and not _is_action(action):
-        return written, "", "", action
-    return written, separator, action, comment
+    return written, gap, action.strip().strip(' \t,;"'), comment
+
+
+def _weigh(cell: str, about: str) -> int:
+    """Return how surely a cell is a pattern for `about`, or for any part of a mail. A network outweighs a name."""
+    written, _, action, _ = _split(cell)
+    if _WORD.fullmatch(written.rstrip(".")) or (action and not _is_action(action)):
+        return CLEAR if _WORD_ENTRY.match(cell) else 0
+    for each in [about] if about else [rules.CLIENT, rules.SENDER]:
+        with suppress(Rejected):
+            kind, _ = to_patterns(written, each)[0]
+            return CLEAR // 10 if _SHORT_NUMBER.fullmatch(written) else CLEAR + (kind == rules.CLIENT)
+    return 0
 
 
 def _is_action(cell: str) -> bool:
-    """Return True for a single cell that is empty, or is an action that has an equivalent here."""
-    try:
-        _effect(cell.lower(), rules.ALLOW)
-    except Rejected:
-        return False
-    return "," not in cell and ";" not in cell
-
-
-def _header_remedy(line: str, separator: str) -> str:
-    """Suggest a header that fits a row."""
-    titles: list[str] = []
-    for cell in split_cells(line, separator):
-        title = "pattern" if _is_pattern(cell) else "action" if _is_verdict(cell) else "comment"
-        titles.append(title if cell and title not in titles else "other")
-    header = separator.join(titles if "pattern" in titles else ["pattern", "action", "comment"])
-    return f"write one entry per line and # before a comment, or begin the file with a header such as {header}"
+    """Return True for a cell that is one of our actions, or one of Postfix's."""
+    return cell.lower() in _ALLOWING or bool(_GREYLISTING.fullmatch(cell.lower()) or _POSTFIX_CELL.match(cell))
 
 
 def _refuse_single_word(written: str) -> None:
     """Raise `Rejected` for a word such as `id` or `17`, which would match a top-level domain or a whole /8."""
+    if not written:
+        raise Rejected("it has no pattern", remedy="fill it in, or delete the row")
     if _WORD.fullmatch(written):
         meant = f"the network, write {written}.*" if written.isdecimal() else f"the top-level domain, write .{written}"
         raise Rejected("it may be a title or the number of a row", remedy=f"put # before it; for {meant:.100}")
@@ -337,45 +328,28 @@ def _new_patterns(written: str, about: str) -> list[tuple[str, str]]:
     return patterns
 
 
-def _lines(lines: list[str], above: int) -> Iterator[tuple[int, str, None]]:
-    """Yield each line, joined with its continuations, like a row without cells.
-
-    The first `above` lines, comments and empty lines are skipped.
-    """
-    begun = 0
-    pending = ""
-    for number, line in enumerate(islice(lines, above, None), above + 1):
-        stripped = line.strip()
-        if not stripped or (stripped[0] in '#;,"' and _NO_ENTRY.match(stripped)):
-            continue
-        if pending and line[0].isspace() and _CONTINUATION.match(line):
-            pending = f"{pending[:_CONTINUED_CHARACTERS].partition('#')[0]} {stripped}"
-            continue
-        if pending:
-            yield begun, pending, None
-        begun = number
-        pending = stripped
-    if pending:
-        yield begun, pending, None
+def _join_continuations(lines: list[str]) -> None:
+    """Move each line that continues an earlier one to the end of that line."""
+    last = -1
+    for at, line in enumerate(lines):
+        if last >= 0 and line[:1].isspace() and _CONTINUATION.match(line):
+            lines[last] = f"{lines[last][:_CONTINUED_CHARACTERS].partition('#')[0].rstrip()} {line.strip()}"
+            lines[at] = ""
+        elif line[:1].isalnum() or not (NO_ROW.match(line) or COMMENT.match(line)):
+            last = at
 
 
 def _effect(action: str, default: str) -> str:
-    """Return the effect that corresponds to an action in a Postfix table, or `default` if the action is empty.
-
-    Raises `Rejected` for an action that has no equivalent.
-    """
-    if not action:
-        return default
-    if action.split()[0] == "ok" or action in ("permit", "allow", "whitelist", rules.OPT_OUT):
+    """Return the effect that an action has in a list with the effect `default`. Raises `Rejected` if it has none."""
+    if action in _ALLOWING or action.split()[0] == "ok":
         return rules.OPT_OUT if default in rules.OPTS else rules.ALLOW
-    if _GREYLISTING.fullmatch(action) or action == rules.OPT_IN:
+    if _GREYLISTING.fullmatch(action):
         return rules.OPT_IN if default in rules.OPTS else rules.GREYLIST
     if action == "dunno":
         raise Rejected("DUNNO decides nothing", remedy="for an exception to a wider line write OK or greylist")
     raise Rejected(
         f"the action {action!r:.40} is not OK, permit or greylist",
-        remedy="write one entry per line and # before a comment, or give a sheet a header with the titles pattern, "
-        "action and comment; leave other actions to Postfix",
+        remedy="write one entry per line and # before a comment; leave other actions to Postfix",
     )
 
 

@@ -16,7 +16,7 @@ CALLS: Final = CallTable()
 
 @CALLS.proxy("greylist.lists", part=attrgetter("backend.lists"))
 class RemoteFileStore(ApiPart, ListsBackend):
-    """The `FileStore` of an import that runs in another process."""
+    """The steps of an import that runs in another process."""
 
     def version_of(self, name: str) -> str:
         files = RemoteLists(self._client).files(consistency="linearizable")
