@@ -102,7 +102,8 @@ class Sheet:
                     header = max(header, (width > 1, known[number] + is_sure, width, -number * is_sure, number))
             titles = table.get(header[-1], [])
             meaning = "".join(self._meanings(titles[place : place + 1]))
-            is_next = not any(header[-1] < number < first for number in top)
+            first = min((number for _, number in keys if number > header[-1]), default=0)  # A doubtful key counts now.
+            is_next = header[-1] in top and not any(header[-1] < number < first for number in top)
             titled = int(is_next) if meaning == self._key else -bool(meaning)
             evidence = (header[-1] in top and known[header[-1]] > 1, bool(keys), titled, sum(map(weigh, set(column))))
             rank = (*evidence, header[1] * (header[-1] in top), -place, *header[:3], len(table.get(first, ())))

@@ -115,7 +115,7 @@ def test_every_form_gives_the_same_triplets(random: Random, tmp_path: Path) -> N
         ("host,port\nmx1,9777", "mx1"),
         ("# host, site\nmx1,mx2", "mx1 mx2"),
         ("node,alpha", "node alpha"),
-        ("host,port,user", ""),
+        ("host,port,user,role", ""),
         ("Hosts\n\nName;IP\nMail one;mx1", "mx1"),
     ],
 )

@@ -75,7 +75,7 @@ def hosts_in_file(text: str, origin: str) -> Found:
     """
     lines = text.splitlines()
     sheet = Sheet(lines, origin, _TITLES, lambda cell: CLEAR * bool(_HOST_IN_ROW.match(cell)))
-    is_sheet = sheet.has_header and sheet.columns and any(sheet.rows(lines))
+    is_sheet = sheet.has_header and sheet.columns and (len(sheet.columns) > 1 or any(sheet.rows(lines)))
     if is_sheet and sheet.first_line and sheet.place not in sheet.columns.values():
         sheet.columns.setdefault("host", sheet.place)
     # A host may be called `server` or `node`. Below the first line, any single word is a host.

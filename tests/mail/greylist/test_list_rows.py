@@ -165,6 +165,11 @@ def test_action_counts_in_any_column(text):
     assert read(text) == ([], {"a.example": "greylist"})
 
 
+def test_partial_address_in_the_first_row_is_no_title():
+    text = 'Firm;Host;Contact\n"two\nlines";203.0.113;192.0.2.99\nBen;a.example;\nEve;b.example;\nFay;c.example;'
+    assert [*read(text)[1]] == ["203.0.113.0/24", "a.example", "b.example", "c.example"]
+
+
 def test_second_column_of_patterns_is_named_unless_a_title_decides():
     assert read("Firm,Relay\na.example,b.example") == ([1], {"a.example": "allow"})
     assert read("Firm,pattern\na.example,b.example") == ([], {"b.example": "allow"})

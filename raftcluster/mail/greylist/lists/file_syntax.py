@@ -233,7 +233,9 @@ class _Rows:
         sheet = self.sheet
         header = None
         for number, line in self._lines:
-            if number == sheet.header_line and (sheet.first_line or sheet.columns):
+            if number > sheet.first_line > 0 and line[:1].isalnum() and line != header:
+                yield number, line
+            elif number == sheet.header_line and (sheet.first_line or sheet.columns):
                 header = line
             elif line == header or NO_ROW.match(line) or (COMMENT.match(line) and not self._has_data(line)):
                 continue  # Joined files repeat the header.
