@@ -82,12 +82,11 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
     else:
         sheet.header_line *= bool(sheet.first_line)  # A file without any client has no title either.
         sheet.titles, sheet.columns = [], {column: at for at, column in enumerate(_TITLES)}
-    places = sheet.columns.values()
     has_more = False
     orders: set[str] = set()
     ambiguous: dict[int, dict[str, str]] = {}
     for number, cells in sheet.rows(lines):
-        if REPLACEMENT in "".join(cells) and any(REPLACEMENT in "".join(cells[at : at + 1]) for at in places):
+        if REPLACEMENT in "".join([cells[at] for at in sheet.columns.values() if at < len(cells)]):
             raise not_text(source, number)
         try:
             row = sheet.by_column(cells)

@@ -113,15 +113,13 @@ class Parsed(NamedTuple):
 def guess_about(file_name: str, text: str) -> str:
     """Infer which part of a mail a file's patterns apply to, from its name or its header. The default is the client.
 
-    Raises `Rejected` if the name suggests more than one part, or if nothing suggests one and the file contains mail
-    addresses.
+    Raises `Rejected` if the name suggests several parts, or if nothing suggests one and a pattern is a mail address.
     """
     named = [about for about, hints in _HINTS.items() if any(hint in file_name.lower() for hint in hints)]
     has_addresses = False
     if not named:
         rows = _Rows(text, file_name, "")
-        sheet = rows.sheet
-        title = "".join(sheet.titles[sheet.place : sheet.place + 1]).lstrip("# ").lower()
+        title = "".join(rows.sheet.titles[rows.sheet.place :][:1]).lstrip("# ").lower()
         named = [about for about, hints in _HINTS.items() if title.startswith(hints) and not re.search(r"ip\b", title)]
         has_addresses = "@" in text and any("@" in rows.read(*each)[0] for each in rows if "@" in each[1])
     if len(named) > 1 or (has_addresses and not named):
@@ -262,7 +260,7 @@ class _Rows:
         else:  # A regular expression may have a comma, and the lines of a typed list may differ in their separators.
             cells = [written, *sheet.split(number, text[len(written) :], separator, self._lines)[1:]]
             action = comment = ""
-        actions, comments, unknown = [action] if action else [], [comment], []
+        actions, comments, unknown = [action] if action else [], [comment], list[str]()
         for at, (cell, meaning) in enumerate(zip_longest(cells, sheet.meanings, fillvalue="")):
             if not cell or at == sheet.place:
                 continue

@@ -246,7 +246,7 @@ RECIPES = {
     "correspondents": Recipe(
         [Piece(CONNECTING, "policy_context")],
         set_lines,
-        [*WITHOUT_LIST, has_no_relay_list],
+        [*WITHOUT_LIST, has_no_relay_list, refuses_unknown_recipients],
         changes_refusals=True,
     ),
     "move-in": Recipe([], move_in, WITH_LIST),
