@@ -144,7 +144,7 @@ class ClusterSteps:
 
         return notes.with_result(self._restarter.take(step))
 
-    def _restart_to_join(self, join: Callable[[], object]) -> joining.Joined:
+    def _restart_to_join(self, join: Callable[[], object], *, by_files: bool = False) -> joining.Joined:
         """Call `join` while the node still decides mail, by its own table. Restart it only for the exchange."""
         path = self._directory.path
         self._restarter.handover.begin_restart()
@@ -152,6 +152,8 @@ class ClusterSteps:
             with keeping_data.while_running(self._node.save_for_join):
                 join()
             self._directory.copy_tables(self._restarter.wait_until)
+            if by_files:
+                self._directory.compare_with_copy(self._node.inventory())
         finally:
             self._restarter.restart(partial(keeping_data.finish, path))
         return joining.stored_result(path, self._node.directory.read_node())
@@ -196,7 +198,7 @@ class ClusterSteps:
                 if joined is not None or not self._has_begun_to_join():
                     text = "these certificates answer no open request of this host"
                     raise rejected("wrong-bundle", text, subject=self._node.api.name, remedy="make a new request")
-                return self._restart_to_join(partial(self._directory.import_bundle, folder, notes.add))
+                return self._restart_to_join(partial(self._directory.import_bundle, folder, notes.add), by_files=True)
 
         return notes.with_result(self._restarter.take(step))
 

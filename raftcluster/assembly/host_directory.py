@@ -20,7 +20,7 @@ from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.errors import RaftclusterError, Rejected, StorageRefusal
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.system.launcher import this_host_command
-from raftcluster.lifecycle import bootstrap, exchange, host_teardown, leaving, table_copy, teardown_watch
+from raftcluster.lifecycle import bootstrap, exchange, host_teardown, keeping_data, leaving, table_copy, teardown_watch
 from raftcluster.lifecycle.firewall_choice import set_firewall
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.program import Application
@@ -28,6 +28,7 @@ from raftcluster.lifecycle.progress_log import log_progress
 from raftcluster.lifecycle.readdress import readdress
 from raftcluster.lifecycle.resumption import resume
 from raftcluster.lifecycle.standalone import Standalone
+from raftcluster.membership.joining.comparison import Inventory
 from raftcluster.membership.joining.join import Joined, JoinRequestFile
 from raftcluster.membership.joining.node_record import LEFT, has_mail
 from raftcluster.membership.state.tables import check_new_name
@@ -204,6 +205,10 @@ class HostDirectory:
             table_copy.copy_tables(new, self._application, wait_until)
         except (RaftclusterError, OSError) as error:
             log_progress(f"warning: the cluster's tables cannot be copied before the node starts: {error}")
+
+    def compare_with_copy(self, inventory: Inventory) -> None:
+        """Call `keeping_data.compare_with_copy`, after `copy_tables`."""
+        keeping_data.compare_with_copy(self.path, self._application, inventory)
 
     def code(self) -> dict[str, Any]:
         """Return the application as the arguments of a public function."""

@@ -193,6 +193,22 @@ def _import(
         return _finish(directory)
 
 
+def compare_with_copy(path: Path, application: Application, inventory: Inventory) -> None:
+    """Leave out of a pending join's `replaced` whatever is the same in the new member's copy of the cluster's tables.
+
+    A host that joins by files has no token with which to ask a member. Nothing changes if there is no copy.
+    """
+    directory = DataDirectory.look(path)
+    old = directory.read_node()
+    new = DataDirectory.look(exchange.staging_folder(directory, old) / "new")
+    node = new.read_node()
+    chosen, machines = application.load(has_mail(node))
+    with suppress(RaftclusterError), StoppedNode(new, machines, [node["founder"]], application.features) as state:
+        theirs = read_inventory(state.applier.tables, state.applier.stamp, machines, chosen)
+        shared = frozenset(digest for digests in theirs.values() for digest in digests.values())
+        _write_replaced(directory, old, Comparison(shared=shared).replaced(inventory))
+
+
 @as_owner()
 def finish(path: Path) -> None:
     """Complete a join that was interrupted in step 3. That needs neither the token nor the cluster."""
@@ -349,12 +365,16 @@ def _decide(directory: DataDirectory, old: Mapping[str, Any], replaced: Mapping[
     new = DataDirectory.look(stage / "new")
     if exists(stage / exchange.SAVED / exchange.BACKUP):
         new.update_node(**{FORMER_BACKUP: exchange.backup_name(old), SUCCEEDS: old["cluster_id"]})
-        directory.write(exchange.backup_name(old) + REPLACED_SUFFIX, json.dumps(replaced).encode())
+        _write_replaced(directory, old, replaced)
     # Clean up what an interrupted join leaves behind.
     Keystore(new, "", "").forget([UNNUMBERED])
     for name in ("join.json", "request.json"):
         (new.path / name).unlink(missing_ok=True)
     exchange.decide(directory, old, keeps_data=True)
+
+
+def _write_replaced(directory: DataDirectory, old: Mapping[str, Any], replaced: Mapping[str, Sequence[str]]) -> None:
+    directory.write(exchange.backup_name(old) + REPLACED_SUFFIX, json.dumps(replaced).encode())
 
 
 def _finish(directory: DataDirectory) -> Joined:

@@ -14,7 +14,7 @@ Commands
     ["advance", consumer, position]                          -> the stored position, which never moves backward
     ["seek", consumer, position]                             -> the stored position, which may move backward
     ["forget", consumer]                                     -> whether the consumer had a stored position
-    ["merge", item, number]                                  -> None
+    ["merge", severity, text, key, payload, node, time, expires, repeats, number]  -> None
               adds an item from a joining host's former cluster, unless the stream has `number` items like it
 
 Positions increase and are never reused. A non-empty key is open from publication until its notification is
@@ -117,7 +117,7 @@ class NotificationsMachine(GatedMachine):
             case ["forget", consumer]:
                 check_consumer(consumer)
                 return _forget(tables, consumer.encode())
-            case ["merge", [severity, text, key, payload, node, int(since), int(until), int(repeats)], int(number)]:
+            case ["merge", severity, text, key, payload, node, int(since), int(until), int(repeats), int(number)]:
                 check_publication(severity, text, key, payload, until - since, node)
                 item = Notification(0, severity, text, key, payload, node, since, until, repeats, None)
                 return _merge(tables, time, item, number)
@@ -248,7 +248,7 @@ def merge_commands(tables: ReadTables, time: int) -> Iterator[Value]:
         item = Notification(0, *codec.unpack(row))
         alike[_identity(item)] += 1
         if item.acknowledged is None and time < item.expires and not item.key.startswith(ALARM_KEYS):
-            yield ["merge", list(item[1:-1]), alike[_identity(item)]]
+            yield ["merge", *item[1:-1], alike[_identity(item)]]
 
 
 def _identity(item: Notification) -> bytes:

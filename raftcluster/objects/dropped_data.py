@@ -21,7 +21,8 @@ from raftcluster.objects.encoding import Encoding
 from raftcluster.objects.keys import END
 from raftcluster.objects.recorded_defaults import steps_into, values_at
 from raftcluster.objects.row_format import CHANGES, FACTS, HEAD, ROWS, VALUE_IN_ROW
-from raftcluster.objects.rows import ObjectRows, table_prefix
+from raftcluster.objects.row_history import delete_histories
+from raftcluster.objects.rows import OBJECT_SWEEP_ROWS, ObjectRows, table_prefix
 from raftcluster.objects.table_type import TableType
 
 _STAGES: Final = (ROWS, CHANGES)
@@ -44,6 +45,8 @@ def delete_some(rows: ObjectRows, version: int, declared: Iterable[TableType], p
     table = next((each for each in declared if each.label == name and each.name in catalog.enabled[version]), None)
     prefix = table.prefix if fields and table else table_prefix(name)
     is_dropped = table is not None if fields else not _is_in_use(catalog, version, name)
+    if has_strict_guarantees() and is_dropped and not fields and delete_histories(rows.tables, name, OBJECT_SWEEP_ROWS):
+        return True
     found = rows.stored_page(_STAGES[stage], prefix + start, prefix + END) if is_dropped else []
     for key, stored in found:
         if not fields:

@@ -17,6 +17,7 @@ This module is pure: it uses no clock and does no input or output.
 
 import hashlib
 from collections.abc import Mapping
+from itertools import islice
 from typing import Final, NamedTuple, Self
 
 from raftcluster.codec import Value, pack, unpack
@@ -133,10 +134,12 @@ def add_seen(tables: Tables, table: str, positions: Mapping[str, Position]) -> N
     tables.put(FACTS, _SEEN + table.encode(), pack({cluster: [*seen[cluster]] for cluster in sorted(seen)}))
 
 
-def delete_histories(tables: Tables, table: str) -> None:
-    """Delete the histories of all rows of a table."""
-    for key, _ in all_rows(tables, FACTS, _HISTORY + table_prefix(table)):
+def delete_histories(tables: Tables, table: str, limit: int | None = None) -> int:
+    """Delete the histories of a table's rows, or up to `limit` of them, and return their number."""
+    keys = [key for key, _ in islice(all_rows(tables, FACTS, _HISTORY + table_prefix(table)), limit)]
+    for key in keys:
         tables.delete(FACTS, key)
+    return len(keys)
 
 
 def forget_origins(tables: Tables, table: str) -> None:

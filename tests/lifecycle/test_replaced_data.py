@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from raftcluster import Node, Service
+from raftcluster import Client, Node, Service
 from raftcluster.errors import Rejected
 from raftcluster.lifecycle import inventory
 from raftcluster.membership.joining import comparison
@@ -115,6 +115,20 @@ def test_join_by_files_names_all_that_the_host_has(cluster, host, tmp_path):
     assert "warning: the cluster's config will replace this host's: only/host, site/name, site/password" in warnings
     raftcluster.write_bundle(bundle, cluster.certs.export(request.read_bytes()))
     assert raftcluster.import_bundle(host, bundle, **arguments).replaced["objects"] == ["alike", "different"]
+
+
+def test_running_host_that_joins_by_files_names_what_differs(cluster, host, tmp_path):
+    request, bundle = tmp_path / "request", tmp_path / "bundle"
+    with Service(host, machines=MACHINES), Client(host) as client:
+        client.cluster.request_certificate(request)
+        raftcluster.write_bundle(bundle, cluster.certs.export(request.read_bytes()))
+        assert client.cluster.import_bundle(bundle).replaced == REPLACED
+
+
+def test_setting_that_nobody_has_set_is_not_named(cluster, host):
+    with Node.open(host, machines=MACHINES) as node:
+        node.greylist.configure({"delay": 1})  # That also stores the unlisted setting `lab`.
+    assert raftcluster.join(host, dry_run=True, **invitation(cluster)).replaced["greylist settings"] == ["delay"]
 
 
 def test_command_prints_names_and_no_values(tmp_path):
