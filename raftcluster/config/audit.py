@@ -8,11 +8,11 @@ from typing import NamedTuple
 from raftcluster import codec
 from raftcluster.config.history import History
 from raftcluster.config.machine import CHANGES, HISTORY, NAME, read_revision
-from raftcluster.config.paging import PageBudget, scan_lazily
+from raftcluster.config.paging import PageBudget
 from raftcluster.config.results import ConfigVersion
 from raftcluster.events.audit import NAMED_ITEMS, PAGE_CHANGES, Audited, AuditTrail, TrailStep, author_fields, missed
 from raftcluster.internal.host import Host
-from raftcluster.internal.machines.machine_parts import NUMBER
+from raftcluster.internal.machines.machine_parts import NUMBER, scan_lazily
 from raftcluster.machine import ReadTables
 
 

@@ -27,10 +27,10 @@ from raftcluster.config.machine import (
     read_kept,
     read_revision,
 )
-from raftcluster.config.paging import PageBudget, scan_lazily
+from raftcluster.config.paging import PageBudget
 from raftcluster.config.results import Proof
 from raftcluster.errors import FrameError
-from raftcluster.internal.machines.machine_parts import NUMBER, STATE, read_number
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE, read_number, scan_lazily
 from raftcluster.machine import ReadTables
 
 

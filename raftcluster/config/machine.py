@@ -49,7 +49,7 @@ from typing import Final, NamedTuple
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.config import blobs, limits
-from raftcluster.config.paging import PageBudget, scan_lazily
+from raftcluster.config.paging import PageBudget
 from raftcluster.config.results import ApplyReport, ConfigVersion, Schema
 from raftcluster.config.rules import (
     NODES,
@@ -81,6 +81,7 @@ from raftcluster.internal.machines.machine_parts import (
     check_marker,
     put_number,
     read_number,
+    scan_lazily,
 )
 from raftcluster.machine import ReadTables, Tables
 

@@ -1,14 +1,10 @@
 """Bounds on the work that one read of the configuration does on the tick thread. This module is pure."""
 
-from collections.abc import Iterator
 from typing import Final
 
 from raftcluster.config import limits
 from raftcluster.internal import limits as core_limits
-from raftcluster.machine import ReadTables
 
-FIRST_BATCH_ROWS: Final = 4
-LARGEST_BATCH_ROWS: Final = 128
 UNPACKING_COST: Final = 8
 """The weight of a byte that is unpacked, relative to one that is only copied. Each byte may become an object."""
 
@@ -29,17 +25,3 @@ class PageBudget:
         """Count one row, for which `size` bytes were only copied, and `unpacked` bytes were unpacked."""
         self._rows -= 1
         self._bytes -= size + UNPACKING_COST * unpacked
-
-
-def scan_lazily(
-    tables: ReadTables, table: str, start: bytes, stop: bytes | None = None
-) -> Iterator[tuple[bytes, bytes]]:
-    """Yield a range of rows in order, fetching few more than the caller takes. A row can have hundreds of kilobytes."""
-    batch = FIRST_BATCH_ROWS
-    while True:
-        rows = tables.scan(table, start, stop, limit=batch)
-        yield from rows
-        if len(rows) < batch:
-            return
-        start = rows[-1][0] + b"\0"
-        batch = min(2 * batch, LARGEST_BATCH_ROWS)

@@ -42,11 +42,10 @@ class Merging(ABC):
         """
 
 
-def all_rows(tables: ReadTables, table: str, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and values of a table, which is read page by page. A `prefix` must end with a zero byte."""
-    start = prefix
-    stop = prefix[:-1] + b"\1" if prefix else None
-    while rows := tables.scan(table, start, stop, limit=limits.SCAN_ROWS):
+def all_rows(tables: ReadTables, table: str) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and values of a table, which is read page by page."""
+    start = b""
+    while rows := tables.scan(table, start, limit=limits.SCAN_ROWS):
         yield from rows
         last_key, _ = rows[-1]
         start = last_key + b"\0"

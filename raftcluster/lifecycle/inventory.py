@@ -14,12 +14,14 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.config import machine as config
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.all_rows import ALL_ROWS
+from raftcluster.internal.machines.machine_parts import scan_lazily
 from raftcluster.internal.merging import Merging, all_rows
 from raftcluster.lifecycle.core_merging import merged_objects
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.membership.joining.comparison import Inventory
 from raftcluster.membership.state.tables import ClusterTables
+from raftcluster.objects.keys import END
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.row_format import HEAD, ROWS, VALUE_IN_ROW
 from raftcluster.objects.rows import table_prefix
@@ -72,7 +74,7 @@ def _row_digests(machine: StateMachine, tables: ReadTables, time: int, brought: 
     if isinstance(machine, Replicated):
         declared = sorted(each.name for each in machine._definition.tables.values())  # noqa: SLF001
         prefixes = [table_prefix(name) for name in declared if name not in brought]
-        for key, row in chain.from_iterable(all_rows(tables, ROWS, prefix) for prefix in prefixes):
+        for key, row in chain.from_iterable(scan_lazily(tables, ROWS, each, each + END) for each in prefixes):
             expires, *_ = HEAD.unpack_from(row)
             if not 0 < expires <= time:
                 yield hashlib.sha256(pack([key, row[VALUE_IN_ROW]])).digest()

@@ -50,8 +50,8 @@ from raftcluster.internal.machines.machine_parts import (
     is_name,
     put_number,
     read_number,
+    scan_lazily,
 )
-from raftcluster.internal.merging import all_rows
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.notifications import limits
 from raftcluster.notifications.results import Notification, Severity
@@ -244,7 +244,7 @@ def merge_commands(tables: ReadTables, time: int) -> Iterator[Value]:
     The alarms stay behind. They were about this cluster, so the other one would never end them.
     """
     alike: Counter[bytes] = Counter()
-    for _, row in all_rows(tables, ITEMS):
+    for _, row in scan_lazily(tables, ITEMS, b"", b"\xff"):
         item = Notification(0, *codec.unpack(row))
         alike[_identity(item)] += 1
         if item.acknowledged is None and time < item.expires and not item.key.startswith(ALARM_KEYS):

@@ -44,7 +44,8 @@ from raftcluster.internal.waiting.cursors import FellBehind
 from raftcluster.objects.batch import CallBatch
 from raftcluster.objects.containers import Counter, Dict, Set
 from raftcluster.objects.encoding import StoredAs
-from raftcluster.objects.methods import BoundMethod, command, merges, read
+from raftcluster.objects.merge_decorators import merges
+from raftcluster.objects.methods import BoundMethod, command, read
 from raftcluster.objects.naming import named
 from raftcluster.objects.queue import DeadLetter, Delivery, Queue, QueueFull
 from raftcluster.objects.random_numbers import Random

@@ -15,12 +15,13 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import Rejected
-from raftcluster.internal.merging import all_rows
+from raftcluster.internal.machines.machine_parts import scan_lazily
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.objects import row_history
 from raftcluster.objects.encoding import Mismatch, Scope, encoding_of
+from raftcluster.objects.keys import END
 from raftcluster.objects.row_format import HEAD, ROWS, VALUE_IN_ROW
-from raftcluster.objects.row_history import FINAL, History, Position
+from raftcluster.objects.row_history import FINAL, MergeHistory, Position
 from raftcluster.objects.rows import ObjectRows
 from raftcluster.objects.table_type import TableType
 
@@ -84,13 +85,18 @@ def outgoing(
 
 
 def _with_histories(
-    table: MergedTable, tables: ReadTables, time: int, cluster: str, position: Position, known: dict[bytes, History]
-) -> Iterator[tuple[bytes, History]]:
+    table: MergedTable,
+    tables: ReadTables,
+    time: int,
+    cluster: str,
+    position: Position,
+    known: dict[bytes, MergeHistory],
+) -> Iterator[tuple[bytes, MergeHistory]]:
     """Yield each unexpired row, and its history after the open change is closed."""
     rows = ObjectRows(tables, time)
-    for key, row in all_rows(tables, ROWS, table.stored.prefix):
+    for key, row in scan_lazily(tables, ROWS, table.stored.prefix, table.stored.prefix + END):
         if not rows.has_expired(row):
-            history = known.get(key) or History(cluster.encode() + key if table.is_renumbered else key, key)
+            history = known.get(key) or MergeHistory(cluster.encode() + key if table.is_renumbered else key, key)
             value = _CREATED if table.is_renumbered else table.portable(row, tables)
             yield row, history if value == history.settled else history.closed(value, cluster, position)
 
@@ -108,21 +114,21 @@ def apply_merge(
         return
     history, value, expiry, details = decoded
     if not 0 < expiry <= rows.time:
-        _merge_row(table, rows, cluster, History.of(history), value, expiry, details, call)
+        _merge_row(table, rows, cluster, MergeHistory.of(history), value, expiry, details, call)
 
 
 def _merge_row(
     table: MergedTable,
     rows: ObjectRows,
     cluster: str,
-    theirs: History,
+    theirs: MergeHistory,
     value: bytes,
     expiry: int,
     details: bytes,
     call: Callable[..., Any],
 ) -> None:
     tables, name = rows.tables, table.stored.name
-    ours = row_history.read_history(tables, name, theirs.identity) or History(theirs.identity, theirs.key)
+    ours = row_history.read_history(tables, name, theirs.identity) or MergeHistory(theirs.identity, theirs.key)
     lacking = ours.lacking(theirs, cluster, row_history.read_seen(tables, name))
     is_new = len(lacking) == len(theirs.changes) and not ours.has_part_of(theirs)
     if not lacking or (table.is_renumbered and not is_new):

@@ -8,7 +8,8 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults, has_strict_guarantees
-from raftcluster.objects.methods import command, merges, read
+from raftcluster.objects.merge_decorators import merges
+from raftcluster.objects.methods import command, read
 from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
 

@@ -16,13 +16,14 @@ This module is pure: it uses no clock and does no input or output.
 """
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple, Self
 
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.internal.merging import all_rows
+from raftcluster.internal.machines.machine_parts import scan_lazily
 from raftcluster.machine import ReadTables, Tables
+from raftcluster.objects.keys import END
 from raftcluster.objects.row_format import FACTS
 from raftcluster.objects.rows import table_prefix
 
@@ -47,7 +48,7 @@ class RowChange(NamedTuple):
     after: bytes | None
 
 
-class History(NamedTuple):
+class MergeHistory(NamedTuple):
     """The closed changes of one row."""
 
     identity: bytes
@@ -104,19 +105,19 @@ class History(NamedTuple):
         return {each[:2]: each for each in self.changes}
 
 
-def read_history(tables: ReadTables, table: str, identity: bytes) -> History | None:
+def read_history(tables: ReadTables, table: str, identity: bytes) -> MergeHistory | None:
     """Return the history of the row with this identity, or None if it has none."""
     row = tables.get(FACTS, _key(table, identity))
-    return None if row is None else History.of(unpack(row))
+    return None if row is None else MergeHistory.of(unpack(row))
 
 
-def read_histories(tables: ReadTables, table: str) -> dict[bytes, History]:
+def read_histories(tables: ReadTables, table: str) -> dict[bytes, MergeHistory]:
     """Return all histories of a table, by the stored keys of their rows."""
-    histories = (History.of(unpack(row)) for _, row in all_rows(tables, FACTS, _HISTORY + table_prefix(table)))
+    histories = (MergeHistory.of(unpack(row)) for _, row in _stored(tables, table))
     return {each.key: each for each in histories}
 
 
-def write_history(tables: Tables, table: str, history: History) -> None:
+def write_history(tables: Tables, table: str, history: MergeHistory) -> None:
     """Store the history of a row."""
     tables.put(FACTS, _key(table, history.identity), pack(history.plain()))
 
@@ -136,7 +137,7 @@ def add_seen(tables: Tables, table: str, positions: Mapping[str, Position]) -> N
 
 def delete_histories(tables: Tables, table: str, limit: int | None = None) -> int:
     """Delete the histories of a table's rows, or up to `limit` of them, and return their number."""
-    keys = [key for key, _ in islice(all_rows(tables, FACTS, _HISTORY + table_prefix(table)), limit)]
+    keys = [key for key, _ in islice(_stored(tables, table), limit)]
     for key in keys:
         tables.delete(FACTS, key)
     return len(keys)
@@ -146,6 +147,11 @@ def forget_origins(tables: Tables, table: str) -> None:
     """Make a table whose rows have stayed with another host accept them when that host joins."""
     delete_histories(tables, table)
     tables.delete(FACTS, _SEEN + table.encode())
+
+
+def _stored(tables: ReadTables, table: str) -> Iterator[tuple[bytes, bytes]]:
+    start = _HISTORY + table_prefix(table)
+    return scan_lazily(tables, FACTS, start, start + END)
 
 
 def _key(table: str, identity: bytes) -> bytes:

@@ -119,8 +119,8 @@ def test_join_by_files_names_all_that_the_host_has(cluster, host, tmp_path):
 
 def test_running_host_that_joins_by_files_names_what_differs(cluster, host, tmp_path):
     request, bundle = tmp_path / "request", tmp_path / "bundle"
-    alone = Standalone(cluster="mx2", node="mx2", listen=address(), marks=tmp_path / "marks")
-    with Service(host, machines=MACHINES, standalone=alone), Client(host) as client:
+    alone = Standalone(cluster="mx2", node="mx2", listen=address())
+    with Service(host, machines=MACHINES, standalone=alone, marks=tmp_path / "marks"), Client(host) as client:
         client.cluster.request_certificate(request)
         raftcluster.write_bundle(bundle, cluster.certs.export(request.read_bytes()))
         assert client.cluster.import_bundle(bundle).replaced == REPLACED

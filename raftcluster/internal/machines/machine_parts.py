@@ -1,7 +1,7 @@
 """Pure helpers shared by state machines: counters in the `state` table, field validation, and rejections."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final
 
@@ -15,6 +15,8 @@ from raftcluster.machine import ReadTables, Tables
 STATE: Final = "state"
 NUMBER: Final = Struct(">Q")
 """Encoding of a number in a key or value. It is big-endian, so that rows sort in numerical order."""
+FIRST_BATCH_ROWS: Final = 4
+LARGEST_BATCH_ROWS: Final = 128
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_./@-]*", re.ASCII)
 
@@ -90,3 +92,17 @@ def stored_texts(error: RaftclusterError) -> list[str]:
     """
     texts = (error.code, error.message, error.subject, error.remedy)
     return [truncate(str(text), most) for text, most in zip(texts, TEXT_BYTES, strict=True)]
+
+
+def scan_lazily(
+    tables: ReadTables, table: str, start: bytes, stop: bytes | None = None
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield a range of rows in order, fetching few more than the caller takes. A row can have hundreds of kilobytes."""
+    batch = FIRST_BATCH_ROWS
+    while True:
+        rows = tables.scan(table, start, stop, limit=batch)
+        yield from rows
+        if len(rows) < batch:
+            return
+        start = rows[-1][0] + b"\0"
+        batch = min(2 * batch, LARGEST_BATCH_ROWS)

@@ -1,7 +1,6 @@
 """Adjusts the greylist's rows when a cluster is restored and its time is set back."""
 
-from raftcluster.config.paging import scan_lazily
-from raftcluster.internal.machines.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE, scan_lazily
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine import expiry, pace
 from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord
