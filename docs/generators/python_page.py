@@ -63,9 +63,9 @@ AREAS = (
         purpose="Use these names to write a class whose state is the same on every node.",
         guide="[the tutorial](../../python/tutorial.md)",
         names="""
-            objects.Replicated objects.command objects.merges objects.read objects.BoundMethod objects.CallBatch objects.Table
+            objects.Replicated objects.command objects.read objects.BoundMethod objects.CallBatch objects.Table
             objects.BoundTable objects.StoredAs objects.Random objects.Watch objects.AsyncWatch objects.Change
-            objects.NoSuchKey objects.FellBehind once Migration
+            objects.NoSuchKey objects.FellBehind objects.merges once Migration
         """,
     ),
     Area(
