@@ -1,25 +1,25 @@
 #!/bin/sh
-# install.sh PROGRAM WHEEL NAME ADDRESS:PORT
-# Installs the product as a service. The wizard runs it as root on another host. Running it again is harmless.
+# install.sh NAME
+# Installs or upgrades the product from this folder, as a service for the host NAME. It needs root.
 set -eu
 umask 022
-program=$1 wheel=$2 name=$3 address=$4
+name=$1 release=$(dirname "$0")
 
-id wizard >/dev/null 2>&1 || useradd --system --user-group wizard
-python3.15 -m venv /opt/wizard
-/opt/wizard/bin/pip install --quiet "${wheel}[quarantine]"
-install -m 644 "$program" /opt/wizard/wizard.py
+id gateway >/dev/null 2>&1 || useradd --system --user-group gateway
+[ -x /opt/gateway/bin/pip ] || python3.15 -m venv /opt/gateway
+/opt/gateway/bin/pip install --quiet --no-index "$release"/wheels/*.whl
+install -m 644 "$release/gateway.py" /opt/gateway/gateway.py
 
-cat >/etc/systemd/system/wizard.service <<UNIT
+cat >/etc/systemd/system/gateway.service <<UNIT
 [Unit]
 Wants=network-online.target
 After=network-online.target
 
 [Service]
-User=wizard
+User=gateway
 AmbientCapabilities=CAP_NET_ADMIN
-StateDirectory=wizard
-ExecStart=/opt/wizard/bin/python /opt/wizard/wizard.py /var/lib/wizard/node run $name $address
+StateDirectory=gateway
+ExecStart=/opt/gateway/bin/python /opt/gateway/gateway.py $name
 Restart=on-failure
 RestartSec=2
 
@@ -27,5 +27,5 @@ RestartSec=2
 WantedBy=multi-user.target
 UNIT
 systemctl daemon-reload
-systemctl enable wizard
-systemctl restart wizard
+systemctl enable --quiet gateway
+systemctl restart gateway

@@ -2,11 +2,8 @@
 
 import asyncio
 import smtplib
-import sys
-import sysconfig
 import threading
 import time
-import zipfile
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -21,14 +18,11 @@ from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode
 from tests.e2e.quarantine_host import MARK, STOCK_LMTP, STOCK_MAIN, STOCK_SERVICES
 from tests.e2e.quarantine_lines import MARKED_BY_SENDER, MASTER_LINES
-from tests.e2e.site import KEYS, bare
-from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.nightly
 
 PAUSE_SECONDS = 0.05
-WHEEL = "product-1-py3-none-any.whl"
 LETTERS = str.maketrans("0123456789", "ghijklmnop")
 """The greylist ignores the digits in a sender."""
 
@@ -151,33 +145,3 @@ def test_no_mail_is_deferred_or_passed_during_any_step(hosts: Hosts, system_log:
         eventually(lambda: sorted(name for node in nodes.values() for name in held_at(node)) == sorted(load.held))
         assert not any(map(is_open, nodes))
         assert not any("raftcluster" in hosts.run(number, "nft", "list", "tables").stdout for number in nodes)
-
-
-def wheel_of_this_environment(folder: Path) -> Path:
-    """Return a wheel that makes the tests' packages importable, because the hosts reach no package index."""
-    with zipfile.ZipFile(folder / WHEEL, "w") as wheel:
-        wheel.writestr("product.pth", f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-        wheel.writestr("product-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: product\nVersion: 1\n")
-        wheel.writestr("product-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        wheel.writestr("product-1.dist-info/RECORD", "")
-    return folder / WHEEL
-
-
-def test_example_wizard_finds_installs_and_checks_a_host(tmp_path: Path) -> None:
-    with bare(tmp_path, 1, 1, systemd=1) as site:
-        (host,) = site.machines
-        host.write("/root/.bashrc", "")  # It may select a Python in /root, which the service's user cannot run.
-        site.admin.copy(wheel_of_this_environment(tmp_path), f"/root/{WHEEL}")
-        site.admin.write("/root/.ssh/config", f"IdentityFile {KEYS}/id\nUserKnownHostsFile {KEYS}/known_hosts\n", "600")
-        site.admin.write("/etc/corosync/corosync.conf", "nodelist {\n node {\n ring0_addr: mx1.test\n }\n}\n")
-
-        def wizard(machine, *words: str) -> str:
-            script = str(ROOT / "examples/wizard/wizard.py")
-            done = machine.run(sys.executable, script, "/var/lib/wizard/node", *words)
-            return (done.stdout + done.stderr).strip()
-
-        assert '"mx1.test"' in wizard(site.admin, "hosts")
-        assert wizard(site.admin, "install", "mx1.test", "10.77.0.1:9777", f"/root/{WHEEL}") == "done"
-        eventually(lambda: wizard(host, "state") == "standalone", READY_SECONDS)
-        assert wizard(site.admin, "check", "mx1.test") == "[]"
-        assert wizard(host, "invite", "mx2", "10.77.0.2").startswith("10.77.0.1:9777/")

@@ -1,31 +1,26 @@
-"""Hosts that run examples/wizard under continuous traffic, and a model of where their data belongs."""
+"""Hosts that run the product of examples/wizard under continuous traffic, and a model of where their data belongs."""
 
 import os
 import re
-import runpy
 import smtplib
 import sys
 import threading
-import warnings
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from raftcluster import Client, RaftclusterError, Worker
+from raftcluster import AlreadyDelivered, Client, Incomplete, RaftclusterError, Worker
 from raftcluster.storage.unmerged import is_merging
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
 
-SCRIPT = ROOT / "examples/wizard/wizard.py"
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", ".*ByteString", DeprecationWarning)  # The example imports aiosmtpd.
-    ask = runpy.run_path(str(SCRIPT))["ask"]
-
+SCRIPT = ROOT / "examples/wizard/gateway.py"
 SECONDS = 120.0
 PAUSE_SECONDS = 0.2
 """The pause between two requests of a sender, which only limits the load."""
@@ -66,8 +61,8 @@ class Product:
     def start(self) -> None:
         path = os.pathsep.join([str(self.folder.parent), str(ROOT)])
         environment = {**os.environ, "PYTHONPATH": path, "RAFTCLUSTER_NAMESERVERS": "none", "ARMING": str(self._arming)}
-        words = [str(self.folder), "run", self.name, f"{self.ip}:{self.port}", "--smtp", str(self.smtp_port)]
-        words += ["--release", f"127.0.0.1:{self._release_port}"]
+        words = [self.name, "--directory", str(self.folder), "--listen", f"{self.ip}:{self.port}"]
+        words += ["--smtp", str(self.smtp_port), "--release", f"127.0.0.1:{self._release_port}"]
         self.child = Child(self.name, [sys.executable, str(SCRIPT), *words], self.log, env=environment)
         self.failpoint = ""
 
@@ -208,22 +203,27 @@ class Site:
 
         return eventually(supervised, SECONDS, what)
 
-    def take(self, host: Product, *words: str) -> Any:
-        """Take a step of the wizard, and repeat it after an error."""
-        errors = {None}
+    def take[T](self, host: Product, step: Callable[[Client], T]) -> T:
+        """Take a step of a wizard, and repeat it after an error."""
+        errors: set[str] = set()
 
-        def succeeded() -> Any:
-            answer = ask(host.folder, *words)
-            if answer.get("error") not in errors:
-                errors.add(answer["error"])
-                print(host.name, words[0], answer["error"])
-            return "result" in answer and answer
+        def succeeded() -> list[T]:
+            try:
+                with Client(host.folder) as client:
+                    return [step(client)]
+            except RaftclusterError as error:
+                if str(error) not in errors:
+                    errors.add(str(error))
+                    print(host.name, error)
+                return []
 
-        return self._wait(succeeded, f"{words[0]} succeeds on {host.name}")["result"]
+        return self._wait(succeeded, f"the step succeeds on {host.name}")[0]
 
     def _has_settled(self, host: Product, cluster: frozenset[str]) -> bool:
-        roles = ask(host.folder, "members").get("result")
-        return roles == dict.fromkeys(cluster, "voter") and not is_merging(host.folder)
+        with suppress(RaftclusterError), Client(host.folder) as client:
+            roles = {each.name: each.role for each in client.members.list()}
+            return roles == dict.fromkeys(cluster, "voter") and not is_merging(host.folder)
+        return False
 
     @contextmanager
     def _step(self, *clusters: set[str], joiner: str = "") -> Iterator[None]:
@@ -247,25 +247,21 @@ class Site:
         with self._step({host.name, *self._cluster_of(member)}, joiner=host.name):
             if kill:
                 host.arm(kill)
-            backup = self.take(host, "join", self.take(member, "invite", host.name, host.ip))
+            invitation = self.take(member, lambda client: client.cluster.invite(host.name, [host.ip]))
+            backup = self.take(host, lambda client: client.cluster.join(invitation)).backup
             assert Path(backup).is_file()
 
     def remove(self, host: Product, member: Product, kill: str = "") -> None:
         with self._step(self._cluster_of(member) - {host.name}, {host.name}):
             if kill:
                 host.arm(kill)
-            self.take(member, "remove", host.name)
+            self.take(member, lambda client: client.members.remove(host.name))
 
     def dismantle(self, member: Product, victim: Product | None = None, kill: str = "") -> None:
         with self._step(*({each} for each in self._cluster_of(member))):
             if victim:
                 victim.arm(kill)
-
-            def has_ended() -> bool:
-                answer = ask(member.folder, "dismantle", "mail")
-                return "result" in answer or "were not reached" in answer["error"]
-
-            self._wait(has_ended, f"{member.name} dismantles its cluster")
+            self.take(member, _dismantle)
 
     # ---- The rules
 
@@ -295,16 +291,40 @@ class Site:
         self._wait(lambda: not any(each.is_alive() for each in self._senders), "the last messages are accepted")
         released, doubtful = set(), {}
         for host in self.hosts:
-            for message in self.take(host, "held"):
-                if self.take(host, "release", message):
-                    doubtful[message] = host
-                else:
+            for message in self.take(host, _held):
+                if self.take(host, partial(_release, message)):
                     released.add(message)
+                else:
+                    doubtful[message] = host
         for message in doubtful.keys() - released:
-            self.take(doubtful[message], "release", message, "yes")
+            self.take(doubtful[message], partial(_release, message, is_confirmed=True))
         received = Counter(re.findall(r"Subject: (\S+)", "".join(each.data.decode() for each in self._receiver.taken)))
         assert received.keys() == {each.key for each in self._mail}
         return received
+
+
+def _dismantle(client: Client) -> None:
+    with suppress(Incomplete):  # A killed member learns of the end when it returns.
+        client.cluster.dismantle("mail")
+
+
+def _held(client: Client) -> list[str]:
+    page = client.quarantine.list()
+    messages = list(page.messages)
+    while page.next:
+        page = client.quarantine.list(page.next)
+        messages += page.messages
+    return [each.id for each in messages]
+
+
+def _release(message: str, client: Client, *, is_confirmed: bool = False) -> bool:
+    """Deliver a held message to the recipients that lack it. Return False if a caution has to be confirmed first."""
+    for recipient in client.quarantine.show(message).recipients:
+        if recipient.caution and not is_confirmed:
+            return False
+        with suppress(AlreadyDelivered):
+            client.quarantine.release(message, recipient.number, expect_claims=recipient.claims)
+    return True
 
 
 def _greets(host: Product) -> bool:
