@@ -2,8 +2,6 @@
 
 import configparser
 import os
-import re
-import secrets
 import shlex
 import shutil
 import signal
@@ -101,19 +99,20 @@ def test_service_of_the_guide_runs_on_three_hosts_with_one_capability(hosts: Hos
         line = service["ExecStart"].replace("/opt/gateway/.venv", sys.prefix).replace("/opt/gateway", str(top))
         (top / "gateway.service").write_text(text.replace("/opt/gateway/.venv", sys.prefix))
         subprocess.run(["systemd-analyze", "verify", top / "gateway.service"], check=True)
-        line = re.sub(r"mx(\d)\.example\.org", lambda found: hosts.address(int(found[1])), line)
-        secret = secrets.token_hex(32)
         products = []
         for number in hosts.numbers:
             home = top / f"host{number}"
             home.mkdir(0o700)
-            write(home, {"secret": secret})
             shutil.chown(home, NOBODY)
-            words = shlex.split(line.replace(" mx1 ", f" mx{number} "))
+            words = shlex.split(
+                line.replace("/var/lib/gateway", str(home)).replace("mx1.example.org", hosts.address(number))
+            )
             command = hosts.command(number, [*user, "env", f"--chdir={home}", "RAFTCLUSTER_NAMESERVERS=none", *words])
             products.append(Child(f"mx{number}", command, top / f"{number}.log", pipes=True))
             running.callback(products[-1].stop, SECONDS)
         assert [each.line(SECONDS) for each in products] == ["ready"] * 3
-        eventually(lambda: len(raftcluster.Client(top / "host1/mx1").status()["voters"]) == 3, SECONDS)
+        directories = [top / f"host{number}/data" for number in hosts.numbers]
+        subprocess.run([sys.executable, top / "wizard.py", *directories], check=True, timeout=2 * SECONDS)
+        eventually(lambda: len(raftcluster.Client(directories[0]).status()["voters"]) == 3, SECONDS)
         for number in hosts.numbers:
             assert "table inet raftcluster_" in hosts.run(number, "nft", "list", "tables").stdout

@@ -170,7 +170,7 @@ def test_wizard_of_the_tutorial_finds_and_checks_the_hosts(site: PreflightMachin
     one, two, _, _ = site.machines.values()
     nodes = "".join(f" node {{\n ring0_addr: mx{number}.test\n }}\n" for number in (2, 3))
     one.write("/etc/corosync/corosync.conf", f"nodelist {{\n{nodes}}}\n")
-    program = PRODUCT_FILES["preflight.py"] + textwrap.dedent(f"""
+    program = PRODUCT_FILES["hosts.py"].replace("import wizard\n", "") + textwrap.dedent(f"""
         from pathlib import Path
 
         login = raftcluster.Login(user="root", identity=Path("{KEYS}/id"), known_hosts=Path("{KEYS}/known_hosts"))

@@ -71,7 +71,7 @@ def test_embedding_example_creates_and_opens_a_node(tmp_path: Path, capsys: pyte
     source = program("embed", "existing_node")
     (port,) = free_ports(1)
     for _ in range(2):
-        run(source, {}, **{"/var/lib": str(tmp_path), "9777": str(port)})
+        run(source, {"__name__": "__main__"}, **{"/var/lib": str(tmp_path), "9777": str(port)})
         assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
 
 

@@ -25,11 +25,10 @@ pytestmark = pytest.mark.slow
 
 TEXT = python_pages.text("tutorial")
 FILES = python_pages.PRODUCT_FILES
-_, EACH_OF_THREE, FOURTH_TERMINAL, _ = python_pages.blocks("tutorial", "sh")
+_, THREE_TERMINALS, FOURTH_TERMINAL = python_pages.blocks("tutorial", "sh")
 (DEFAULTS,) = python_pages.blocks("own-service", "ini")
-SHORTEN_DELAY, LOWER_LIMIT, CHECK = FOURTH_TERMINAL.splitlines()
+JOIN, SHORTEN_DELAY, LOWER_LIMIT, CHECK = FOURTH_TERMINAL.splitlines()
 GREYLISTED, ACCEPTED, LIMITED = re.findall(r"`(\d{3} \d\.\d\.\d.*?)`", TEXT)
-(MAKE_SECRET,) = re.findall(r"`(openssl .*?)`", TEXT)
 (START_AFRESH,) = re.findall(r"`(rm .*?)`", TEXT)
 TRY_AGAIN = "451 4.3.0 Try again later"
 
@@ -73,14 +72,14 @@ def test_gateway_without_a_node_answers_451(terminals: Terminals) -> None:
 
 def start_three(terminals: Terminals) -> list[Child]:
     ports = iter(free_ports(3))
-    line = re.sub(r":977\d", lambda _: f":{next(ports)}", EACH_OF_THREE)
-    products = [terminals.start(line.replace(" a ", f" {name} ")) for name in "abc"]
+    lines = re.sub(r":977\d", lambda _: f":{next(ports)}", THREE_TERMINALS)
+    products = [terminals.start(line) for line in lines.splitlines()]
     assert [each.line(SECONDS) for each in products] == ["ready"] * 3
+    output(terminals, JOIN)
     return products
 
 
 def test_three_products_on_one_machine_give_the_documented_answers(terminals: Terminals, tmp_path: Path) -> None:
-    subprocess.run(["sh", "-ec", MAKE_SECRET], cwd=tmp_path, check=True)
     first, *others = start_three(terminals)
     eventually(lambda: all(has_voters(tmp_path / name, 3) for name in "abc"))
     output(terminals, SHORTEN_DELAY)
@@ -99,10 +98,22 @@ def test_three_products_on_one_machine_give_the_documented_answers(terminals: Te
 
 @pytest.mark.nightly
 def test_products_form_a_new_cluster_after_the_documented_cleanup(terminals: Terminals, tmp_path: Path) -> None:
-    subprocess.run(["sh", "-ec", MAKE_SECRET], cwd=tmp_path, check=True)
     for _ in range(2):
         assert [each.stop(SECONDS) for each in start_three(terminals)] == [0, 0, 0]
         subprocess.run(["sh", "-ec", START_AFRESH], cwd=tmp_path, check=True)
+
+
+def test_product_can_use_a_process_pool(tmp_path: Path) -> None:
+    """The pool's fork server imports `main.py` again."""
+    pool = "import concurrent.futures as futures; print(futures.ProcessPoolExecutor(1).submit(abs, -1).result())"
+    for name, source in FILES.items():
+        (tmp_path / name).write_text(source.replace("service.wait()", pool))
+    command = [sys.executable, "main.py", "a", "mx1", f"127.0.0.1:{free_ports(1)[0]}"]
+    environment = {**os.environ, "RAFTCLUSTER_NAMESERVERS": "none"}
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120, check=False
+    )
+    assert done.stdout.split() == ["ready", "1"], done.stderr
 
 
 def test_gateway_works_with_a_node_that_is_a_service_of_its_own(terminals: Terminals, tmp_path: Path) -> None:

@@ -43,7 +43,7 @@ def test_package_help_lists_every_public_name_once():
     everyday, _, groups = lists.partition("The other names")
     first = re.findall(r"^    (\S+)", everyday, re.MULTILINE)
     others = [name for line in re.findall(r"^    (.*)", groups, re.MULTILINE) for name in line.split()]
-    assert len(first) == 14
+    assert len(first) == 12
     assert sorted(name for name in first + others if "." not in name) == sorted(raftcluster.__all__)
     assert all(pydoc.locate(f"raftcluster.{name}") for name in first)
 
