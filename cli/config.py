@@ -160,8 +160,8 @@ def set_(
     """Set KEY on every node to VALUE or to the contents of a file.
 
     A value that is valid JSON, such as 5, true, "text" or [1, 2], is parsed as JSON. Any other value is stored as text,
-    except that a malformed JSON object or list is rejected, and so is a number that would lose its spelling, such as
-    1.10. If `config schema` lists the key as a string, a number or a boolean, VALUE is parsed as that type.
+    except that a malformed JSON object or list is rejected. If `config schema` lists the key as a string or a boolean,
+    VALUE is parsed as that type. To keep a version such as 1.10 from becoming the number 1.1, add --text.
 
     A file must be in UTF-8, or in UTF-16 with a byte order mark. The maximum size is 1 MiB for a value, and 4 MiB for
     its file.
@@ -195,7 +195,7 @@ def set_(
 def _to_registered_type(key: str, text: str, parsed: Any) -> Any:
     """Convert a value to the type that the application registered for `key`.
 
-    For example, `450` may become a string, and `off` may become False. Raises `Rejected` for a value such as
+    For example, `450` may become a string, and `off` may become False. Prints a warning for a value such as
     `1.10` if no type says whether it is a number or a version.
     """
     kind = "boolean" if key == "local/maillog/enabled" else None  # Local keys have no schema.
@@ -206,8 +206,7 @@ def _to_registered_type(key: str, text: str, parsed: Any) -> Any:
     if kind == "boolean":
         return to_switch(text, parsed)
     if kind is None and isinstance(parsed, float) and (number := f"{Decimal(repr(parsed)):f}") != text.strip():
-        remedy = f"write {number} for the number, or add --text for the text"
-        raise raftcluster.Rejected(f"{text} would be stored as the number {number}", subject=key, remedy=remedy)
+        progress(f"warning: {text} is taken as the number {number}; to store the text, add --text")
     return text if kind == "string" and not isinstance(parsed, str) else parsed
 
 
