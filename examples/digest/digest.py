@@ -85,6 +85,7 @@ LOCAL_PART: Final = re.compile(rf"{ATOM}(?:\.{ATOM})*")
 MAILBOX_AGENTS: Final = ("local", "virtual", "lmtp")
 """The programs with which Postfix delivers to a mailbox. The others hand mail to a command or to another server."""
 NO_PERSON: Final = "are lists, or aliases that do not lead to one mailbox of the site"
+UNREADABLE: Final = "cannot be checked, because this user cannot read"
 UNFINISHED: Final = "the round is not finished, and the next run continues it"
 OUTCOMES: Final = {
     "released": "Released to your mailbox.",
@@ -513,7 +514,8 @@ class Postfix:
                     return NO_PERSON if self._is_mailing_list(address) else self._doubt(address, domain)
                 address, virtual = target, self._list("virtual_alias_maps")
         except LookupError as error:
-            return f"cannot be checked, because this user cannot read {error} (add the user to that file's group)"
+            remedy = "let a group of the user read its files; `postmap -q x TABLE` as the user shows any other fault"
+            return f"{UNREADABLE} {error} ({remedy})"
         return NO_PERSON
 
     def _target(self, address: str, domain: str, virtual: list[str]) -> str:
@@ -675,7 +677,8 @@ class Sender:
         self._left_out: dict[str, list[str]] = defaultdict(list)
         """The addresses that got no digest, by reason."""
         self._has_failed = False
-        self._awaits_other_host = False
+        self._is_unfinished = False
+        """Whether a digest waits for another host, or for a table that cannot be read now."""
         self._members: set[str] = set()
         self._reachable: set[str] = set()
         """The other members to which this host has a link."""
@@ -714,7 +717,8 @@ class Sender:
                     self._serve(mailbox, copies, current.until)
             finally:
                 self._report()
-            if not (self._has_failed or self._awaits_other_host):
+            self._is_unfinished |= any(reason.startswith(UNREADABLE) for reason in self._left_out)
+            if not (self._has_failed or self._is_unfinished):
                 self._store(round_key, Round(current.until, is_finished=True), revision)
             self._forget_all_but(by_mailbox, current.until)
         return not self._has_failed
@@ -758,7 +762,7 @@ class Sender:
         if not (due := [each for each in due if each.holder not in self._unlike]):
             return
         if not self._awaited.isdisjoint(holders):  # They may turn out to be alike, and one digest then lists all.
-            self._awaits_other_host = True
+            self._is_unfinished = True
             return
         # Postfix's tables may have only one spelling of an international domain, so this host's own record comes first.
         usable = [each for each in copies if each.holder not in self._unlike | self._reachable]
@@ -774,12 +778,12 @@ class Sender:
         elif not usable:
             self._left_out[f"are left to {', '.join(sorted({each.holder for each in due}))}"].append(mailbox)
             # That host may die before it sends.
-            self._awaits_other_host = self._awaits_other_host or not self._postfix.objection(due[0].address)
+            self._is_unfinished = self._is_unfinished or not self._postfix.objection(due[0].address)
         elif objection := self._postfix.objection(usable[0].address):
             self._left_out[objection].append(mailbox)
         elif behind and (behind & self._reachable or behind == set(surveys)):  # One primary stands in for another.
             self._left_out[f"wait for a check of the aliases at {', '.join(sorted(behind))}"].append(mailbox)
-            self._awaits_other_host = True
+            self._is_unfinished = True
         elif objections:
             self._left_out[objections[0]].append(mailbox)
         elif self._submit(self._settings.without_extension(usable[0].address), due):

@@ -243,6 +243,19 @@ def test_unreadable_aliases_stop_a_digest_only_if_it_would_pass_them(site, main_
     assert (recipients_at(site.digests), "cannot read" in caplog.text) == ([] if expands else [ANN], expands)
 
 
+@pytest.mark.root
+def test_next_run_sends_the_digests_once_a_table_is_readable(site, main_cf):
+    table = main_cf.with_name("transport")
+    configure_postfix(main_cf, f"{BARE}{LOCAL}transport_maps = texthash:{table}\n", SERVICES)
+    site.hold("one", ANN)
+    site.send()
+    assert recipients_at(site.digests) == []
+    table.touch()
+    digest.unreadable.clear()  # Each run is a new process.
+    site.send()
+    assert recipients_at(site.digests) == [ANN]
+
+
 def test_later_mail_is_listed_once_in_the_next_period(site):
     site.hold("before", ANN, BOB)
     before_message(site, 1, lambda: site.hold("during", ANN, BOB))
