@@ -199,7 +199,6 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
     if len({how["name"] or path.name for path in paths}) < len(paths):
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
 
-    loaded: set[Path] = set()
     incomplete: set[Path] = set()
 
     def load(path: Path) -> None:
@@ -210,12 +209,14 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
             report = error.result
             incomplete.add(path)
         except Rejected as error:
-            if error.subject == "effect" and watch:
-                error.remedy += "; add --watch to it"
-            if error.subject == "effect" and (others := [str(each) for each in paths if each not in loaded | {path}]):
-                error.remedy += f"; then also import {shlex.join(others)}"
+            if error.subject != "effect":
+                raise
+            if watch:
+                error.remedy = error.remedy.replace(" import --effect ", " import --watch --effect ", 1)
+            # The effect may not fit the other files. Those that were imported already still need to be watched.
+            if others := [str(each) for each in (paths if watch else paths[paths.index(path) :]) if each != path]:
+                error.remedy += f"; {'watch' if watch else 'import'} {shlex.join(others)} with a separate command"
             raise
-        loaded.add(path)
         output.result(report, partial(_show_import, how["dry_run"], sync or watch))
 
     imported = {path: _file_signature(path) for path in paths}

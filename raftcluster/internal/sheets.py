@@ -22,6 +22,8 @@ DATA: Final = re.compile(r"[/*<!]|if\s+!?/|\S*(?:@|\.[^\s.)]|\w:\w|::)")
 """Matches a cell that may be a misspelled key, so that its row must not be passed over as a title."""
 _TRAILING_COMMENT: Final = re.compile(r'^([^"#]*[^\s"#](?=\s+#\s)|[\w:/-]+\.[^\s,;]+)\s+#.*')
 """Matches a line with a comment at its end. `Ticket #4` is a cell."""
+_KEY_TITLE: Final = re.compile("ip|host|server|network|domain|address|email")
+"""Matches a title that decides between columns that both look like keys, such as `j.smith` and `a.example`."""
 _TOP: Final = 60
 """Number of rows, and of columns, from which the layout is found."""
 _TOP_CHARACTERS: Final = 4_096
@@ -51,7 +53,7 @@ class Sheet:
         for number, line in numbered:
             text = line[:_TOP_CHARACTERS]
             if COMMENT.match(text):
-                comments[number] = text
+                comments[number] = re.sub(r"^\s*# +", "#", text)  # Between spaces, the sign must not count as a cell.
                 comments.pop(number - _TOP, None)
             elif not NO_ROW.match(text):
                 text = _TRAILING_COMMENT.sub(r"\1", text)
@@ -81,9 +83,7 @@ class Sheet:
         top = {number: line for number, line in top.items() if separator != " " or not re.search("[\t;,|]", line)}
         table = {number: self.split(number, line, separator) for number, line in sorted((top | comments).items())}
         known = {number: len({*self._meanings(cells)} - {""}) for number, cells in table.items()}
-        rows = [
-            number for number in top if known[number] < 2
-        ]  # A further title, such as `Tel.No`, may look like a key.
+        rows = [number for number in top if known[number] < 2]  # A title such as `Tel.No` may look like a key.
         columns = [*islice(zip_longest(*map(table.__getitem__, rows), fillvalue=""), _TOP)]
         for place, column in enumerate(columns or [()]):
             keys = [(weigh(cell) < CLEAR, number) for number, cell in zip(rows, column, strict=True) if weigh(cell)]
@@ -94,7 +94,7 @@ class Sheet:
                 if number == first:
                     break
                 if number in comments:  # Prose has a title among its words, but seldom between separators.
-                    is_header = width > 1 and known[number] > (separator == " ")
+                    is_header = width > 1 and 2 * known[number] > width * (separator == " ")
                 else:
                     is_header = known[number] > 1 or not DATA.match(next(filter(None, cells[place:]), ""))
                 if is_header and (known[number] or "@" not in "".join(cells)):
@@ -104,7 +104,8 @@ class Sheet:
             meaning = "".join(self._meanings(titles[place : place + 1]))
             first = min((number for _, number in keys if number > header[-1]), default=0)  # A doubtful key counts now.
             is_next = header[-1] in top and not any(header[-1] < number < first for number in top)
-            titled = int(is_next) if meaning == self._key else -bool(meaning)
+            is_likely = not meaning and titles[1:] and _KEY_TITLE.match(_normal("".join(titles[place : place + 1])))
+            titled = 2 * is_next if meaning == self._key else int(is_next) if is_likely else -bool(meaning)
             evidence = (header[-1] in top and known[header[-1]] > 1, bool(keys), titled, sum(map(weigh, set(column))))
             rank = (*evidence, header[1] * (header[-1] in top), -place, *header[:3], len(table.get(first, ())))
             yield rank, separator, place, first, header[-1], titles

@@ -262,12 +262,27 @@ def test_printed_command_imports_a_list_with_unknown_cells(
     assert entries["b.example"]["effect"] in ("greylist", "opt-in")
 
 
-def test_config_set_keeps_the_spelling_of_a_number_or_refuses_it(service: Service) -> None:
-    for text in ("1.10", "12e3"):
-        assert "--text" in run(service, "config", "set", "version", text).stderr
-    assert service.node.config.get("version") is None
-    for words, value in ((["1.10", "--text"], "1.10"), (["1.1"], 1.1), (["2.0"], 2.0), (["0.00001"], 0.00001)):
-        assert run(service, "config", "set", "version", *words).exit_code == 0
+def test_advice_for_a_watch_leaves_no_file_unwatched(service: Service, tmp_path: Path) -> None:
+    plain, sheet = tmp_path / "plain", tmp_path / "sheet.csv"
+    plain.write_text("a.example\n")
+    sheet.write_text("b.example;Partner Ltd\n")
+    refused = run(service, "greylist", "lists", "import", "--watch", "--dry-run", str(plain), str(sheet))
+    (command,) = re.findall("`raftcluster (.*)`", refused.stderr)
+    assert {"--watch", "--effect", str(sheet)} <= {*shlex.split(command)}
+    assert f"watch {plain} with a separate command" in refused.stderr
+
+
+def test_config_set_says_if_a_number_loses_its_spelling(service: Service) -> None:
+    for words, value, is_respelled in (
+        (["1.10"], 1.1, True),
+        (["0.50"], 0.5, True),
+        (["12e3"], 12000.0, True),
+        (["1.10", "--text"], "1.10", False),
+        (["6.0"], 6.0, False),
+        (["0.00001"], 0.00001, False),
+    ):
+        done = run(service, "config", "set", "version", *words)
+        assert (done.exit_code, "--text" in done.stderr) == (0, is_respelled)
         assert service.node.config.get("version") == value
 
 

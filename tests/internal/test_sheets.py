@@ -114,6 +114,7 @@ def test_every_form_gives_the_same_triplets(random: Random, tmp_path: Path) -> N
         ("Rechner;User\nmx1;admin", "mx1"),
         ("host,port\nmx1,9777", "mx1"),
         ("# host, site\nmx1,mx2", "mx1 mx2"),
+        ("alpha:9800 mx_2 mx3", "alpha mx_2 mx3"),
         ("node,alpha", "node alpha"),
         ("host,port,user,role", ""),
         ("Hosts\n\nName;IP\nMail one;mx1", "mx1"),
@@ -136,6 +137,13 @@ def test_title_with_an_address_does_not_hide_the_header_of_triplets(title: str, 
 def test_partly_known_header_says_who_is_the_sender(header: str, tmp_path: Path) -> None:
     (tmp_path / "known.csv").write_text(f"{header}\n192.0.2.7,box@b.example,anna@a.example")
     found = triplet_csv.read([str(tmp_path / "known.csv")], None, lambda _: None)
+    assert [(*each[:3],) for each in found.triplets] == [("192.0.2.7", b"anna@a.example", b"box@b.example")]
+
+
+@pytest.mark.parametrize("comment", ["# client sender recipient", "# exported from the old host to the new one"])
+def test_comment_does_not_shift_columns_between_spaces(comment: str, tmp_path: Path) -> None:
+    (tmp_path / "known").write_text(f"{comment}\n192.0.2.7 anna@a.example box@b.example")
+    found = triplet_csv.read([str(tmp_path / "known")], None, lambda _: None)
     assert [(*each[:3],) for each in found.triplets] == [("192.0.2.7", b"anna@a.example", b"box@b.example")]
 
 

@@ -26,7 +26,7 @@ _TITLES: Final = {
     "port": "clusterport port",
     "user": "user sshuser username login",
 }
-_HOST_IN_ROW: Final = re.compile(r"(?!.*[\t;,])\S*(?:[a-z]-?\d|[a-z]\.\w|\w\.[a-z]|\d(?:\.\d+){3}|::|@)", re.IGNORECASE)
+_HOST_IN_ROW: Final = re.compile(r"(?i)(?!.*[\t;,])\S*(?:[a-z][-_:]?\d|[a-z]\.\w|\w\.[a-z]|\d(?:\.\d+){3}|::|@)")
 """Matches a cell that begins with a host, as far as that differs from the words and dates of a title."""
 
 

@@ -75,6 +75,21 @@ def test_top_level_domain_in_a_postfix_table_is_not_taken_for_a_header():
     assert read(table) == ([], {"top": "greylist", "host": "allow", "email": "greylist"})
 
 
+@pytest.mark.parametrize(
+    ("line", "effect"),
+    [
+        ("cn greylisting", "greylist"),
+        ("cn check_policy_service inet:127.0.0.1:10023", "greylist"),
+        ("cn\n  greylist", "greylist"),
+        ("cn\twhitelist", "allow"),
+        ("cn OK our office", "allow"),
+        ("CN PERMIT", "allow"),
+    ],
+)
+def test_top_level_domain_in_the_first_line_is_no_title(line, effect):
+    assert read(f"{line}\n{PLAIN_LIST}") == ([], {"cn": effect, **PLAIN_ENTRIES})
+
+
 def test_published_blocklist_has_comments_after_a_semicolon():
     text = "; A list, (c) 2027\n; https://lists.example/\n192.0.2.0/24 ; SBL123\n192.0.3.7 ; OK\n; EOF"
     entries, skipped, *_ = parse(text, "client", "greylist")
@@ -165,6 +180,15 @@ def test_action_counts_in_any_column(text):
     assert read(text) == ([], {"a.example": "greylist"})
 
 
+@pytest.mark.parametrize("title", ["Source", "Comment"])
+def test_name_of_the_former_program_is_no_action(title):
+    assert read(f"Domain,{title}\na.example,postgrey") == ([], {"a.example": "allow"})
+
+
+def test_ok_with_a_text_is_an_action_in_the_column_of_actions():
+    assert read("Domain,Action\na.example,OK ours", effect="greylist") == ([], {"a.example": "allow"})
+
+
 def test_partial_address_in_the_first_row_is_no_title():
     text = 'Firm;Host;Contact\n"two\nlines";203.0.113;192.0.2.99\nBen;a.example;\nEve;b.example;\nFay;c.example;'
     assert [*read(text)[1]] == ["203.0.113.0/24", "a.example", "b.example", "c.example"]
@@ -184,6 +208,10 @@ def test_second_column_of_patterns_is_named_unless_a_title_decides():
         ("client", "#,Network,Prefix\n1,198.51.100.0,24", "198.51.100.0/24"),
         ("client", "Domain,Status\npartner.example,OK\n#old.example,OK\nDomain,Status", "partner.example"),
         ("client", "Domain;Firm;Whitelist\npartner.example;Partner Ltd;x", "partner.example"),
+        ("client", "Added by,Domain\nj.smith,partner.example", "partner.example"),
+        ("client", "Domain,Gateway\npartner.example,192.0.2.7", "partner.example"),
+        ("client", "Domain,pattern\nfirm.example,partner.example", "partner.example"),
+        ("sender", "Requested by,Domain\nann@ours.example,partner.example", "partner.example"),
         ("client", "IP\n192.0.2.7 # ours", "192.0.2.7/32"),
         ("sender", "Email,First,Last,Phone\nanna@partner.example,Anna,Berg,555-1234", "anna@partner.example"),
     ],
@@ -216,7 +244,7 @@ def test_word_is_a_title_above_the_patterns_and_is_named_below_them(word):
     assert read(f"{PLAIN_LIST}{word}") == ([4], PLAIN_ENTRIES)
 
 
-@pytest.mark.parametrize("line", ["192.0.2.x", "10.x.x.x", "192.0.2.300;Partner", "a.example b.example"])
+@pytest.mark.parametrize("line", ["192.0.2.x", "10.x.x.x", "192.0.2.300;Partner", "a.example b.example", "A <a@b.c>"])
 def test_misspelled_first_pattern_is_no_title(line):
     assert read(f"{line}\n{PLAIN_LIST}") == ([1], PLAIN_ENTRIES)
 
@@ -238,6 +266,9 @@ def test_comma_or_hash_sign_inside_a_pattern_is_a_part_of_it():
 
 def test_header_says_what_the_patterns_are_about():
     assert guess_about("a.csv", "Sender,Note\na.example,ours") == "sender"
+    assert guess_about("a.csv", "Domain (sender),Note\na.example,ours") == "sender"
+    assert guess_about("a.csv", "Sender list\n192.0.2.7") == "client"
+    assert guess_about("a.csv", "Contact,Domain\nanna@a.example,a.example") == "client"
     assert guess_about("a.csv", "Sender IP,Contact\n192.0.2.7,anna@a.example") == "client"
     with pytest.raises(Rejected, match="--about"):
         guess_about("a.csv", "Name;Email\nAnna;anna@a.example")

@@ -16,6 +16,7 @@ with a warning (see `pitfalls`).
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_network
 from itertools import zip_longest
 from typing import Final, NamedTuple
@@ -59,10 +60,7 @@ _POSTFIX_CELL: Final = re.compile(
 _TABLE_LINE: Final = re.compile(r"[^\s#;,]+[ \t]+(?:OK|DUNNO|REJECT|permit)\b[^\t]*\s*(?:#.*)?$")
 """Matches a line that shows a file to be a table of Postfix, where an unknown word is a restriction class."""
 _CONTINUATION: Final = re.compile(rf"\s+(?:(?:ok|permit|\w*grey\w*)(?=\s|$)|{_POSTFIX_ACTION.pattern})", re.IGNORECASE)
-"""Matches an indented line that continues the previous one, as in Postfix.
-
-Other programs ignore indentation, so a line counts as a continuation only if it starts with an action.
-"""
+"""Matches a continued line of Postfix. It must start with an action, because other programs ignore indentation."""
 _CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES
 """Number of characters kept of a continued line: enough for its pattern and the start of its action."""
 _ALLOWING: Final = ("ok", "permit", "allow", "whitelist", rules.OPT_OUT)
@@ -78,8 +76,6 @@ _PLAIN_DOMAIN: Final = re.compile(r"(?![0-9]++\.[0-9x])(?:[a-z0-9_-]{1,63}+\.)*+
 """Matches a domain of any length that cannot be a misspelled network, such as `192.0.2.x`."""
 _WORD: Final = re.compile(r"(?!(?i:unknown|localhost)$)[^.@:/*<]+")
 """Matches a pattern that may as well be a title or the number of a row."""
-_WORD_ENTRY: Final = re.compile(r"[\w-]+[\s;,]+(?:OK|DUNNO|REJECT|ok|permit|\w*greylist)[\s;,]*(?:#|$)")
-"""Matches such a pattern with an action, as in `edu OK`, but not the title `IP whitelist`."""
 _SHORT_NUMBER: Final = re.compile(r"\d+(?:[.:]\d+){1,2}")
 """Matches a partial address that may as well be a date or a time."""
 _TITLES: Final = {
@@ -87,7 +83,7 @@ _TITLES: Final = {
     "action": "action effect policy",
     "comment": "comment comments note notes remark remarks description reason",
 }
-_HINTS: Final = {rules.CLIENT: ("client", "cidr"), rules.SENDER: ("sender",), rules.RECIPIENT: ("recipient", "rcpt")}
+_HINTS: Final = {rules.CLIENT: "client|cidr", rules.SENDER: "sender", rules.RECIPIENT: "recipient|rcpt"}
 
 
 class SkippedLine(NamedTuple):
@@ -115,13 +111,14 @@ def guess_about(file_name: str, text: str) -> str:
 
     Raises `Rejected` if the name suggests several parts, or if nothing suggests one and a pattern is a mail address.
     """
-    named = [about for about, hints in _HINTS.items() if any(hint in file_name.lower() for hint in hints)]
+    name = file_name.lower()
     has_addresses = False
-    if not named:
+    if not re.search("|".join(_HINTS.values()), name):
         rows = _Rows(text, file_name, "")
-        title = "".join(rows.sheet.titles[rows.sheet.place :][:1]).lstrip("# ").lower()
-        named = [about for about, hints in _HINTS.items() if title.startswith(hints) and not re.search(r"ip\b", title)]
+        title = "".join(rows.sheet.titles[rows.sheet.place :][:1]).lower()
+        name = "" if re.search(r"ip\b", title) or (" " in title and len(rows.sheet.titles) < 2) else title
         has_addresses = "@" in text and any("@" in rows.read(*each)[0] for each in rows if "@" in each[1])
+    named = [about for about, hints in _HINTS.items() if re.search(hints, name)]
     if len(named) > 1 or (has_addresses and not named):
         remedy = "give --about sender, recipient or client"
         raise Rejected(f"{file_name} may be about senders or about recipients", subject="about", remedy=remedy)
@@ -139,8 +136,7 @@ def parse(text: str, about: str, effect: str, name: str = "the list") -> Parsed:
     if sheet.has_rival:
         why = f"several columns have patterns, and column {sheet.place + 1} is taken; the title pattern picks another"
         warnings.append(SkippedLine(sheet.header_line or sheet.first_line, " ".join(sheet.titles)[:200], why))
-    conditions = 0
-    expressions = 0
+    conditions = expressions = 0
     which = rules.list_of(effect)
     plain = (effect, "")
     most = limits.LIST_FILES_ENTRIES
@@ -169,9 +165,8 @@ def parse(text: str, about: str, effect: str, name: str = "the list") -> Parsed:
             for kind, pattern in _new_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
-                    raise Rejected(
-                        f"a file may have at most {limits.LIST_EXPRESSIONS} regular expressions", remedy="use domains"
-                    )
+                    fault = f"a file may have at most {limits.LIST_EXPRESSIONS} regular expressions"
+                    raise Rejected(fault, remedy="use domains")
                 first, _ = entries.setdefault((rules.list_of(own), kind, pattern), (own, comment and _comment(comment)))
                 if first != own:
                     raise Rejected(f"an earlier line says {first}", remedy="remove one of them")
@@ -218,9 +213,10 @@ class _Rows:
     def __init__(self, text: str, name: str, about: str) -> None:
         lines = (text if text.isascii() else _INVISIBLE.sub("", text)).split("\n")
         titles = {"pattern": f"pattern {about}", **_TITLES}
-        self.sheet = sheet = Sheet(lines, name, titles, lambda cell: _weigh(cell, about))
+        self.sheet = sheet = Sheet(lines, name, titles, partial(_weigh, about=about))
         if not (sheet.has_header or sheet.place):
             _join_continuations(lines)
+            self.sheet = sheet = Sheet(lines, name, titles, partial(_weigh, about=about))  # `edu` may be an entry now.
         self._lines = enumerate(lines, 1)
         self._is_table = "\t" in text and not sheet.has_header and any(map(_TABLE_LINE.match, lines))
         # One answer of the user can explain a column `action` that says `Accept` throughout, but not a mixed one.
@@ -243,7 +239,7 @@ class _Rows:
     def _has_data(self, line: str) -> bool:
         """Return True if what seems a title or a comment has something like a pattern, or an action beside a word."""
         cells = [*filter(None, self.sheet.split(0, line[:1000], self.sheet.separator)[self.sheet.place :]), ""]
-        is_data = DATA.match(cells[0]) or (self.sheet.has_header and any(map(_is_action, cells[1:])))
+        is_data = DATA.match(cells[0]) or "<" in cells[0] or (self.sheet.has_header and any(map(_is_action, cells[1:])))
         return bool(is_data and (self.sheet.place or not COMMENT.match(line)))
 
     def read(self, number: int, line: str) -> tuple[str, list[str], str, str]:
@@ -265,7 +261,9 @@ class _Rows:
             if not cell or at == sheet.place:
                 continue
             word, _, remark = map(str.strip, cell.partition("#"))
-            if _is_action(word) or (word and at == self._action and self._is_mixed):
+            is_source = sheet.has_header and at != self._action and word.lower() in ("postgrey", "sqlgrey")
+            is_among_actions = word and at == self._action and (self._is_mixed or word.lower().startswith("ok "))
+            if is_among_actions or (_is_action(word) and not is_source):
                 actions.append(word)
                 comments.append(remark)
             elif meaning == "netmask":
@@ -297,8 +295,11 @@ def _split(line: str) -> tuple[str, str, str, str]:
 def _weigh(cell: str, about: str) -> int:
     """Return how surely a cell is a pattern for `about`, or for any part of a mail. A network outweighs a name."""
     written, _, action, _ = _split(cell)
-    if _WORD.fullmatch(written.rstrip(".")) or (action and not _is_action(action)):
-        return CLEAR if _WORD_ENTRY.match(cell) else 0
+    if _WORD.fullmatch(written.rstrip(".")):  # `edu whitelist` and `EDU OK` are entries, but `IP whitelist` is a title.
+        is_entry = written == written.lower() or action.isupper() or action in ("ok", "permit", "greylist")
+        return CLEAR * bool(written and is_entry and (_is_action(action) or action.startswith("OK ")))
+    if action and not _is_action(action):
+        return 0
     for each in [about] if about else [rules.CLIENT, rules.SENDER]:
         with suppress(Rejected):
             kind, _ = to_patterns(written, each)[0]
@@ -410,12 +411,11 @@ def _network(written: str) -> str:
     if _GROUPS.fullmatch(written):
         written = f"{written}::/{16 * (written.count(':') + 1)}"
     try:
-        network = ip_network(written, strict=False)  # As in postgrey, 192.0.2.7/24 means the whole network.
+        normal = str(ip_network(written, strict=False))  # As in postgrey, 192.0.2.7/24 means the whole network.
     except ValueError:
         return to_pattern(rules.CLIENT, written)
-    if not network.prefixlen:  # 192.0.2.7/0 is a typo, and must not exempt everybody.
+    if normal.endswith("/0"):  # 192.0.2.7/0 is a typo, and must not exempt everybody.
         return to_pattern(rules.CLIENT, written)
-    normal = str(network)
     return to_pattern(rules.CLIENT, normal) if normal.startswith("::ffff:") or "%" in normal else normal
 
 
