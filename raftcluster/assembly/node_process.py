@@ -21,7 +21,8 @@ log = get_logger("raftcluster.service")
 PROGRAM: Final = "from raftcluster.cli.serve_child import main; main()"
 """Python source for the child.
 
-Its arguments are the descriptors of its reports, its successor and any predecessor, and for `ps` the data directory.
+Its arguments are "serve" or "service", the descriptors of its reports, its successor and any predecessor, and for `ps`
+the data directory. `push` recognizes the node that it may restart by the word "serve" in the lock holder's arguments.
 """
 KILL_SECONDS: Final = 60
 """How long the child may take to obey an order to end.

@@ -111,7 +111,7 @@ class ServiceChild:
     def __init__(self, prepare: Prepare, fallback_log: logging.Handler) -> None:
         """Connect to the parent. `fallback_log` gets the records that are logged after the parent's end."""
         service_process.is_child = True
-        reports, successor, *predecessor = descriptors = [*map(int, sys.argv[1:-1])]
+        reports, successor, *predecessor = descriptors = [*map(int, sys.argv[2:-1])]
         for each in descriptors:
             os.set_inheritable(each, False)
             os.set_blocking(each, True)  # The parent may run under gevent.

@@ -58,7 +58,7 @@ class _Run:
         self._is_running = False
         self._is_closed = False
         # All children start alike, whatever the program changes in the meantime.
-        self._command = interpreter.command_with_own_imports(PROGRAM)
+        self._command = [*interpreter.command_with_own_imports(PROGRAM), "serve" if start["is_serve"] else "service"]
         self._environment = dict(os.environ)
         self._working_directory = _working_directory()
         self._directory = os.path.join(self._working_directory or "", start["directory"])

@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 import struct
+import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -15,6 +16,7 @@ import pytest
 
 from raftcluster import Client, Worker
 from raftcluster.errors import AddressInUse
+from raftcluster.hosts.installation import scripts
 from raftcluster.internal.system import hash_seed
 from raftcluster.internal.system.launcher import lock_holder
 from raftcluster.testing import Cluster
@@ -148,6 +150,13 @@ def test_signal_to_the_process_of_the_node_ends_serve(serve: Serve, sent: signal
     assert serve.notification() == b"READY=1"
     psutil.Process(lock_holder(serve.directory)).send_signal(sent)
     assert serve.exit_code() == code
+
+
+def test_push_sees_that_the_node_is_running(serve: Serve, tmp_path: Path) -> None:
+    serve.launch()
+    assert serve.notification() == b"READY=1"
+    look = ["sh", "-c", scripts.HEAD + scripts.LOOK, "sh", str(tmp_path / "prefix"), str(serve.directory), ""]
+    assert "running=" in subprocess.check_output(look, text=True)
 
 
 def test_stop_does_not_wait_for_the_import_of_the_application(serve: Serve) -> None:
