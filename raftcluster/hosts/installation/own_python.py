@@ -34,13 +34,14 @@ _UNLICENSED: Final = "MISSING"
 _LEFT_OUT: Final = shutil.ignore_patterns(
     *("__pycache__", "site-packages", "dist-packages", "sitecustomize.py", "EXTERNALLY-MANAGED", "ensurepip"),
     *("config-3*", "test", "_test*", "_ctypes_test*", "xx*", "_xx*"),
-    *("idlelib", "tkinter", "_tkinter*", "turtle*", "curses", "_curses*", "readline*", "_dbm*", "_gdbm*"),
+    *("idlelib", "tkinter", "_tkinter*", "turtle*", "curses", "_curses*", "readline.*.so", "_dbm*", "_gdbm*"),
 )
 """The workstation's own packages and settings, what only developers of Python need, and what no server needs."""
 _GLIBC_PARTS: Final = (
     *("libc.so.6", "libdl.so.2", "libm.so.6", "libpthread.so.0"),
     *("libresolv.so.2", "librt.so.1", "libutil.so.1"),
 )
+_NSS_COMPAT: Final = "libnss_compat.so.2"
 _LOADER_BYTES: Final = 1024
 """The room in the interpreter for the path of its dynamic loader, which a host may have to overwrite."""
 _SITECUSTOMIZE: Final = f'''"""Makes OpenSSL trust this host's roots. It was built for another machine."""
@@ -71,7 +72,7 @@ def pack(folder: Path, patchelf_wheel: Path, scratch: Path) -> Path:
     _patchelf(patchelf_wheel, "--remove-rpath", interpreter, *libraries)
     _patchelf(patchelf_wheel, "--force-rpath", "--set-rpath", "$ORIGIN/../lib", interpreter)
     for file in (interpreter, *libraries, *copied_library.glob("_sysconfig*")):
-        _forget_prefix(file)
+        file.write_bytes(without_prefix(file.read_bytes()))
 
     system = "musllinux_1_2"
     if "libc.so.6" in needed:
@@ -94,6 +95,19 @@ def missing_licenses(archive: Path) -> list[str]:
         if listing := tar.extractfile(f"licenses/{_UNLICENSED}"):
             return listing.read().decode().splitlines()
     return []
+
+
+def without_prefix(content: bytes) -> bytes:
+    """Replace the folder of this Python with /usr in `content`, padded with slashes so that nothing moves.
+
+    OpenSSL loads its configuration, and thereby code, from a path below that folder. On a host, the path might belong
+    to an ordinary user. If Python was started through a symbolic link, its files have the link's target.
+    """
+    prefixes = {os.fsencode(sys.base_prefix), os.fsencode(os.path.realpath(sys.base_prefix))}
+    for prefix in sorted(prefixes, key=len, reverse=True):  # One may begin with the other.
+        if len(prefix) > len(b"/usr"):
+            content = content.replace(prefix, b"/usr".rjust(len(prefix), b"/"))
+    return content
 
 
 def _is_c_library(name: str) -> bool:
@@ -130,17 +144,6 @@ def _patchelf(wheel: Path, *words: str | Path) -> str:
     return result.out.strip()
 
 
-def _forget_prefix(file: Path) -> None:
-    """Replace the folder of this Python with /usr in `file`, padded with slashes so that nothing moves.
-
-    OpenSSL loads its configuration, and thereby code, from a path below that folder. On a host, the path might belong
-    to an ordinary user.
-    """
-    prefix = os.fsencode(sys.base_prefix)
-    if len(prefix) > len(b"/usr"):
-        file.write_bytes(file.read_bytes().replace(prefix, b"/usr".rjust(len(prefix), b"/")))
-
-
 def _add_glibc(source: Path, interpreter: Path, patchelf_wheel: Path, target: Path) -> None:
     """Copy glibc from the folder `source` to `target`, and prepare `interpreter` for a host that has to use it.
 
@@ -155,6 +158,9 @@ def _add_glibc(source: Path, interpreter: Path, patchelf_wheel: Path, target: Pa
             _copy(source / name, target / name)
             # The parts must be of one version, so no library that is loaded later may fetch one from the host.
             _patchelf(patchelf_wheel, "--add-needed", name, interpreter)
+    # glibc loads this module for `passwd: compat` in nsswitch.conf, and cannot use the one of an older host.
+    if is_file(source / _NSS_COMPAT):
+        _copy(source / _NSS_COMPAT, target / _NSS_COMPAT)
     (target / "offset").write_text(str(interpreter.read_bytes().index(padded.encode())), "ascii")
 
 
@@ -183,7 +189,9 @@ def _license_places(binaries: Collection[Path]) -> Iterator[tuple[str, Path, set
             yield package["name"], Path(package.get("extracted_package_dir", prefix), "info/licenses"), covered
     owners = _ask("dpkg-query", "--search", *(f"*/{each}" for each in names))
     for owner, path in re.findall(r"^([\w.+-]+)\S*: (/.*)", owners, re.MULTILINE):
-        yield owner, Path("/usr/share/doc", owner, "copyright"), {Path(path).name}
+        # A file of the same name need not be the one that this Python uses.
+        if covered := {each.name for each in binaries if each.resolve() == Path(path).resolve()}:
+            yield owner, Path("/usr/share/doc", owner, "copyright"), covered
     for binary in binaries:
         for line in _ask("rpm", "--query", "--licensefiles", "--file", str(binary)).splitlines():
             if line.startswith("/"):

@@ -23,6 +23,7 @@ from typing import Final
 from raftcluster import native
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import PACKAGE, USE_PREBUILT
+from raftcluster.hosts.installation.own_python import without_prefix
 from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.internal.version import VERSION
 
@@ -68,6 +69,8 @@ def _write_wheel(folder: Path, release: str, code: dict[str, Path], metadata: di
     """Write the wheel of `release`, which is PROJECT-VERSION. `metadata` has the texts for its dist-info, by name."""
     info = f"{release}.dist-info"
     files = {name: path.read_bytes() for name, path in sorted(code.items())}
+    # The linker may have written the folder of this Python into the C extension, as a place to search for libraries.
+    files |= {name: without_prefix(content) for name, content in files.items() if name.endswith(".so")}
     files |= {f"{info}/{name}": text.encode() for name, text in metadata.items()}
     files[f"{info}/WHEEL"] = f"Wheel-Version: 1.0\nGenerator: {PACKAGE}\nRoot-Is-Purelib: true\nTag: {_TAG}\n".encode()
     files[f"{info}/RECORD"] = _record(files, f"{info}/RECORD")

@@ -151,7 +151,8 @@ def test_wheel_has_the_c_extension_of_the_running_python(tmp_path):
     with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
         packed = {Path(name).name: wheel.read(name) for name in wheel.namelist() if name.endswith(".so")}
     builds = [Path(native.EXTENSION.__file__)] if native.EXTENSION else []
-    assert packed == {each.name: each.read_bytes() for each in builds}
+    assert packed == {each.name: own_python.without_prefix(each.read_bytes()) for each in builds}
+    assert not any(f"{sys.base_prefix}/lib".encode() in each for each in packed.values() if sys.base_prefix != "/usr")
 
 
 def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch):
