@@ -1,4 +1,4 @@
-"""The Debian package: `./run deb [FOLDER]` writes raftcluster_VERSION_ARCH.deb there (by default to dist/).
+"""The Debian package: `./run deb [FOLDER]` writes raftcluster_VERSION-TIME_ARCH.deb there (by default to dist/).
 
 The package holds the wheelhouse, from which `postinst` unpacks Python and makes the virtual environment without a
 network. The build fills the installation's paths into the maintainer scripts beside this file. The package also holds a
@@ -7,10 +7,14 @@ man page for each command, and the manual as Markdown.
 
 import gzip
 import hashlib
+import math
 import os
 import subprocess
 import sys
+import tarfile
 import tempfile
+import time
+import zipfile
 from datetime import UTC, datetime
 from email.utils import formatdate
 from pathlib import Path
@@ -51,7 +55,10 @@ COMPLETIONS = {
     "fish": "usr/share/fish/vendor_completions.d/raftcluster.fish",
 }
 MAINTAINER = f"{os.environ.get('DEBFULLNAME', 'raftcluster')} <{os.environ.get('DEBEMAIL', 'raftcluster@example.org')}>"
-EPOCH = os.environ.get("SOURCE_DATE_EPOCH") or str(int((ROOT / "CHANGELOG.md").stat().st_mtime))
+EPOCH = os.environ.get("SOURCE_DATE_EPOCH") or str(int(time.time()))
+BLOCK_BYTES = 4096
+BYTECODE_RATIO = 1.3
+"""The usual size of a module's bytecode, relative to its source."""
 COPYRIGHT = f"""Copyright (c) the authors of raftcluster.
 Licensed under the Apache License 2.0, see /usr/share/common-licenses/Apache-2.0.
 
@@ -134,8 +141,23 @@ def _add_documents(tree: Path, pushed: Artefact) -> None:
         _write(tree / "usr/share/man/man1" / f"{name}.gz", text)
 
 
+def _installed_kib(pushed: Artefact, tree: Path) -> int:
+    """Estimate the space on a host, including what `postinst` unpacks and compiles."""
+    unpacked: list[tuple[str, int]] = []
+    for each in pushed.wheels:
+        if each.project == PYTHON:
+            with tarfile.open(pushed.file(each)) as archive:
+                unpacked += [(member.name, member.size) for member in archive]
+        else:
+            with zipfile.ZipFile(pushed.file(each)) as wheel:
+                unpacked += [(member.filename, member.file_size) for member in wheel.infolist()]
+    sizes: list[float] = [each.lstat().st_size for each in tree.rglob("*")]
+    sizes += [size for _, size in unpacked]
+    sizes += [size * BYTECODE_RATIO for name, size in unpacked if name.endswith(".py")]
+    return sum(math.ceil(size / BLOCK_BYTES) for size in sizes) * BLOCK_BYTES // 1024
+
+
 def _control(pushed: Artefact, tree: Path) -> str:
-    size = sum(each.stat().st_size for each in tree.rglob("*") if each.is_file() and not each.is_symlink())
     return f"""Package: raftcluster
 Version: {_version(pushed)}
 Architecture: {_architecture()}
@@ -145,7 +167,7 @@ Priority: optional
 Depends: passwd, libc6 (>= 2.{GLIBC}), libstdc++6
 Recommends: nftables
 Suggests: postfix
-Installed-Size: {size // 1024}
+Installed-Size: {_installed_kib(pushed, tree)}
 Description: shared greylist for mail servers, replicated objects for Python
  raftcluster keeps the same data on several hosts, without a database server.
  .
@@ -192,7 +214,8 @@ def _completion(shell: str) -> str:
 
 
 def _version(pushed: Artefact) -> str:
-    return f"{pushed.version}-1"
+    """The revision is the time of the build, so that apt takes a rebuild with a newer Python for an upgrade."""
+    return f"{pushed.version}-{datetime.fromtimestamp(int(EPOCH), UTC):%Y%m%d%H%M%S}"
 
 
 def _architecture() -> str:

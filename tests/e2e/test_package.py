@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from docs.generators import cli_page
 from raftcluster.cli.main import main
 from raftcluster.hosts.installation.paths import PACKAGE_UNIT
+from raftcluster.internal.version import VERSION
 from tests.e2e.hosts import Hosts
 from tests.e2e.installed import (
     check_libraries,
@@ -44,6 +46,12 @@ def test_package_description_mentions_mail_and_python(package: Path) -> None:
     summary = subprocess.check_output(["dpkg-deb", "--field", package, "Description"], text=True).splitlines()[0]
     assert "mail" in summary
     assert "Python" in summary
+
+
+def test_package_version_has_the_time_of_the_build(package: Path) -> None:
+    version = subprocess.check_output(["dpkg-deb", "--field", package, "Version"], text=True).strip()
+    built = datetime.strptime(version, f"{VERSION}-%Y%m%d%H%M%S").replace(tzinfo=UTC)
+    assert 0 <= package.stat().st_mtime - built.timestamp() < 3600
 
 
 def test_package_has_a_man_page_for_each_command(unpacked: Path) -> None:

@@ -170,4 +170,4 @@ def _install_package(images: Images, site: Premises) -> None:
     package = images.package()
     for host in site.mail_hosts:
         host.machine.copy(package, f"/root/{package.name}")
-        host.type(manual.PACKAGE.command("apt install").replace("VERSION", "*"))
+        host.type(manual.PACKAGE.command("apt install").replace("VERSION-TIME", "*"))
