@@ -18,11 +18,13 @@ _COMPLETION = {
 @click.command(cls=Command)
 def version() -> None:
     """Print version information for bug reports."""
+    import ssl
     from importlib.metadata import version as installed  # no other command needs it
 
     packages = ("lmdb", "cryptography", "msgpack", "click")
     found = {"raftcluster": raftcluster.__version__} | {name: installed(name) for name in packages}
     found |= {"pysyncobj": raftcluster.ENGINE_VERSION, "python": platform.python_version()}
+    found["openssl"] = ssl.OPENSSL_VERSION.split()[1]
     found["extension"] = raftcluster.EXTENSION_STATE
     pushed = raftcluster.installed_artefact()
     found |= {} if pushed is None else {"artefact": pushed.hash}
