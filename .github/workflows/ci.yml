@@ -19,7 +19,7 @@ jobs:
     steps:
       # Without git, the checkout would have no history, from which the tests install the earlier releases.
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false

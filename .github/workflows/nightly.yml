@@ -19,7 +19,7 @@ jobs:
       options: --privileged --init --shm-size=6g --volume /tmp --volume /var/tmp --volume /var/cache/raftcluster-tests
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false

@@ -19,7 +19,9 @@ RUN apt-get update \
 RUN python3 -m venv /usr/local/lib/raftcluster
 COPY . /src
 # The constraints are the versions of the libraries with which this checkout was tested.
-RUN /usr/local/lib/raftcluster/bin/pip install --no-cache-dir --constraint /src/constraints.txt \
+# Unlike --build-constraint, the variable does not stop a pip that is too old to know it.
+RUN PIP_BUILD_CONSTRAINT=/src/constraints.txt \
+    /usr/local/lib/raftcluster/bin/pip install --no-cache-dir --constraint /src/constraints.txt \
     '/src[cli,quarantine,schema,web]'
 # pip succeeds even if the C extension does not compile, because the extension is optional.
 RUN /usr/local/lib/raftcluster/bin/raftcluster version | grep '^extension  *in use$'
