@@ -24,17 +24,22 @@ _ASSIGNMENT: Final = re.compile(
 
 
 @as_caller()
-def service_setting(directory: Path, name: str) -> str:
-    """Return the value that the service's environment file sets for an option of `serve`, such as "app".
+def service_variables(directory: Path) -> dict[str, str]:
+    """Return the variables in the service's environment file.
 
-    Returns "" if the file sets none or cannot be read, or if the service uses a different data directory.
+    There are none if the file cannot be read, or if the service uses a different data directory.
     """
     if not is_installed_for(directory):
-        return ""
+        return {}
     try:
-        variables = _variables(os.fsdecode(Path(paths.OPTIONS).read_bytes()))
+        return _variables(os.fsdecode(Path(paths.OPTIONS).read_bytes()))
     except OSError:
-        return ""
+        return {}
+
+
+def service_setting(directory: Path, name: str) -> str:
+    """Return the value that the `service_variables` give an option of `serve`, such as "app", or "" if none."""
+    variables = service_variables(directory)
     value = plain_value(variables.get(f"RAFTCLUSTER_{name.upper()}", ""))
     options = without_comment(variables.get("RAFTCLUSTER_OPTIONS", ""))
     option = f"--{name.replace('_', '-')}"

@@ -15,9 +15,10 @@ from raftcluster.hosts.installation import own_wheel
 from tests.chaos.network import Network
 from tests.e2e.daemons.postfix import SystemLog
 from tests.e2e.hosts import Hosts
+from tests.e2e.installed import BuiltRelease, build_release
 from tests.e2e.member_process import Process
 from tests.e2e.providers import Providers
-from tests.released.releases import install
+from tests.released.releases import PREDECESSOR, install
 from tests.support import checkout
 from tests.support.helpers import SEED, free_ports
 from tests.support.made_once import MakeOnce
@@ -111,6 +112,12 @@ def package(make_once: MakeOnce) -> Path:
     command = [sys.executable, checkout.ROOT / "debian/build.py"]
     (file,) = make_once("package", lambda folder: subprocess.run([*command, folder], check=True)).glob("*.deb")
     return file
+
+
+@pytest.fixture(scope="session")
+def released(make_once: MakeOnce) -> BuiltRelease:
+    """The Debian package and the artefact of the last release."""
+    return BuiltRelease(make_once("built-release", partial(build_release, PREDECESSOR)))
 
 
 @pytest.fixture(scope="session")

@@ -21,7 +21,6 @@ from tests.released.releases import PREDECESSOR
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
-from tests.support.made_once import MakeOnce
 
 pytestmark = pytest.mark.nightly(part="setups")
 
@@ -391,11 +390,6 @@ def test_hosts_older_than_3_0_are_upgraded_only_once_all_are_stopped(tmp_path: P
         code, told, said = site.command("push", *key_login_options(artefact, "--upgrade", *members))
         assert code == 0, (told, said)
         eventually(lambda: [each["version"] for each in site.status()["members"]] == [VERSION] * 2)
-
-
-@pytest.fixture(scope="module")
-def released(make_once: MakeOnce) -> BuiltRelease:
-    return BuiltRelease(make_once("built-release", partial(build_release, PREDECESSOR)))
 
 
 def assert_upgraded(site: SshSite, upgrade: Upgrade) -> None:

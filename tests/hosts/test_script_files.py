@@ -11,7 +11,9 @@ from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.hosts.script_files import read_script
 
 
-@pytest.mark.parametrize("step", ["LOOK", "COPY", "INSTALL", "ARRANGE", "SWITCH", "ENTER", "START", "STATUS"])
+@pytest.mark.parametrize(
+    "step", ["LOOK", "COPY", "INSTALL", "ARRANGE", "PREPARE_RELEASE", "SWITCH", "ENTER", "START", "STATUS"]
+)
 def test_install_scripts_are_valid_standalone_shell_scripts(step: str) -> None:
     script = scripts.HEAD + getattr(scripts, step)
     subprocess.run(["sh", "-n"], input=script, text=True, check=True)

@@ -3,6 +3,7 @@
 PREFIX/releases/ID/SHA256SUMS, wheels/   the artefact; ID is a prefix of its hash
 PREFIX/releases/ID/python/               the interpreter, unpacked from the artefact
 PREFIX/releases/ID/venv/                 installed from the artefact; `installed` appears next to it when complete
+PREFIX/libraries/python3.N/              the operator's libraries, shared by all releases with that Python
 PREFIX/current -> releases/ID            the active release: upgrades and rollbacks replace this link
 PREFIX/bin -> current/venv/bin
 PREFIX/supervise                         runs the node under a supervisor other than systemd, as root

@@ -156,8 +156,16 @@ class Rollout:
 
     def prepare(self, works: Sequence[Work], *, switch: bool = True) -> None:
         """Install the artefact on each host. If `switch` is false, the previous release stays active."""
-        steps = _PREPARATION if switch else _PREPARATION[:-1]
-        self._each(works, lambda work: self.run_steps(work, steps))
+
+        def prepare(work: Work) -> None:
+            self.run_steps(work, _PREPARATION[:-1])
+            # This is no step that could be skipped as done, because the application may have changed since.
+            if InstallStep.SWITCH in work.left and (note := work.target.prepare_release(self.artefact)):
+                self.say(work.name, note)
+            if switch:
+                self.run_steps(work, (InstallStep.SWITCH,))
+
+        self._each(works, prepare)
 
     def finish(self, works: Sequence[Work], entry: Callable[[Work], Enrolment] | None = None) -> None:
         """Start and verify each node.

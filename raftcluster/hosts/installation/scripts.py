@@ -44,8 +44,9 @@ ARRANGE: Final = read_script(
     "arrange.sh", ACCOUNT=ACCOUNT, COMMAND=COMMAND, OPTIONS=OPTIONS, SENDMAIL=SENDMAIL, UNIT=UNIT
 )
 CONFIGURE: Final = read_script("configure.sh", OPTIONS=OPTIONS)
+PREPARE_RELEASE: Final = read_script("prepare_release.sh")
 SWITCH: Final = read_script("switch.sh")
 ENTER: Final = read_script("enter.sh")
 START: Final = read_script("start.sh", LOG=LOG, USER=USER)
-STATUS: Final = read_script("status.sh")
+STATUS: Final = read_script("status.sh", LOG=LOG)
 RUN_COMMAND: Final = read_script("command.sh")

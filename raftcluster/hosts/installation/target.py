@@ -153,6 +153,13 @@ class TargetHost:
         """Give an adopted service these `serve` options. Return False if it has other settings, which it keeps."""
         return not self._run(scripts.CONFIGURE, "", [options]).strip()
 
+    def prepare_release(self, artefact: Artefact) -> str:
+        """Give the release the operator's libraries, and check that it can replace the active one.
+
+        Returns what the operator should know about the change, or "".
+        """
+        return self._run(scripts.PREPARE_RELEASE, artefact.id).strip()
+
     def switch(self, release: str) -> None:
         self._run(scripts.SWITCH, release)
 

@@ -1,10 +1,10 @@
 """Rolling upgrades: one node at a time, with the leader last.
 
-The new release is installed on every host before the first node stops. A leader transfers leadership before it stops,
-unless it is the only voter. The next node is not stopped until all members are connected and up to date (see
-`unready`). Observers go first, and we do not wait for observers that are not being upgraded. If a node does not come
-back, it is rolled back to its previous release, and the other nodes are left as they are. Adjacent releases are
-compatible, so a cluster may keep running with a mix of the old and the new release.
+The new release is installed on every host, and has loaded the application there, before the first node stops. A leader
+transfers leadership before it stops, unless it is the only voter. The next node is not stopped until all members are
+connected and up to date (see `unready`). Observers go first, and we do not wait for observers that are not being
+upgraded. If a node does not come back, it is rolled back to its previous release, and the other nodes are left as they
+are. Adjacent releases are compatible, so a cluster may keep running with a mix of the old and the new release.
 
 Stopped nodes go before all others, and together, because a stopped cluster has no leader until a majority runs. They
 are not rolled back, since their previous release may be unable to link with the nodes that did start.

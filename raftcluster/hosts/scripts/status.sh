@@ -14,6 +14,6 @@ while :; do
     [ $left -gt 0 ] || break
     sleep 0.3
 done
-tail -n 3 /var/log/raftcluster.log 2>/dev/null >&2 || :
+tail -n 3 @LOG@ >&2 2>/dev/null || :
 [ ! -d /run/systemd/system ] || journalctl -u raftcluster.service -n 3 --no-pager -o cat >&2 || :
 fail "the node of this release does not run with a leader"

@@ -34,7 +34,7 @@ fi
 rm -f @PREFIX@/arranged @PREFIX@/releases/*/installed @PREFIX@/releases/*/SHA256SUMS
 if made options && ! has_package; then rm -f @OPTIONS@; fi
 if made command; then rm -f @COMMAND@; fi
-rm -rf @PREFIX@/releases @PREFIX@/current @PREFIX@/bin @PREFIX@/current.new @PREFIX@/said.* @PREFIX@/*.new
+rm -rf @PREFIX@/releases @PREFIX@/libraries @PREFIX@/current @PREFIX@/bin @PREFIX@/current.new @PREFIX@/said.* @PREFIX@/*.new
 if [ -d @DIRECTORY@ ]; then
     was=$(sed -n 's/^was //p' @PREFIX@/before)
     # Up to 0.7, a push recorded the mode of a symbolic link itself.
