@@ -71,7 +71,7 @@ def pack(folder: Path, patchelf_wheel: Path, scratch: Path) -> Path:
     # A library without a search path of its own uses the interpreter's, if that is an RPATH and not a RUNPATH.
     _patchelf(patchelf_wheel, "--remove-rpath", interpreter, *libraries)
     _patchelf(patchelf_wheel, "--force-rpath", "--set-rpath", "$ORIGIN/../lib", interpreter)
-    for file in (interpreter, *libraries, *copied_library.glob("_sysconfig*")):
+    for file in (interpreter, *libraries, *copied_library.glob("_sysconfig*"), *copied_library.glob("*.json")):
         file.write_bytes(without_prefix(file.read_bytes()))
 
     system = "musllinux_1_2"
