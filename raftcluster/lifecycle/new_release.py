@@ -50,7 +50,7 @@ def prepare(directory: Path) -> None:
     if active == release.resolve():
         return
     if is_dir(active / "python"):
-        command = [active / "venv/bin/python", "-I", "-c", _DESCRIBE_PYTHON]
+        command = [f"{active}/venv/bin/python", "-I", "-c", _DESCRIBE_PYTHON]
         described = subprocess.run(command, stdout=subprocess.PIPE).stdout
         version, *folders = os.fsdecode(described).splitlines() or [""]  # A broken release must stay replaceable.
         if version and version != platform.python_version():
