@@ -13,6 +13,7 @@ from functools import partial
 import pytest
 
 from raftcluster import Client, Envelope, Mail, Service, ServiceProcess, Standalone, TryAgain, Unavailable, Worker
+from raftcluster.calls.socket_pool import SocketPool
 from raftcluster.consensus import snapshots
 from raftcluster.internal import limits
 from raftcluster.internal.system import hash_seed
@@ -115,6 +116,18 @@ def test_workers_and_postfix_are_answered_by_the_next_node(joining):
         assert (results["client"], results["lmtp"], worker.config.get("a/b")) == (2, {}, 1)
         assert b"Greylisted" in results["policy"]
         assert len(client.quarantine.list().messages) == 2
+
+
+def test_check_that_moves_to_the_shared_socket_after_the_step_keeps_its_deadline(joining, monkeypatch):
+    path, _, _, begin = joining
+    with Worker(path) as worker, ThreadPoolExecutor(2) as pool:
+        finish = begin()
+        single = pool.submit(worker.greylist.check, **MAIL, deadline=OVERDUE_SECONDS)
+        many = pool.submit(worker.greylist.check_many, [Mail(**MAIL)], deadline=OVERDUE_SECONDS)
+        assert not wait([single, many], OVERDUE_SECONDS + 0.5, "FIRST_COMPLETED").done
+        monkeypatch.setattr(SocketPool, "_may_have_socket", lambda *_: False)
+        finish()
+        assert [each.degraded for each in (single.result(), *many.result())] == [False, False]
 
 
 def test_calls_of_several_requests_have_a_fresh_deadline_after_the_step(joining, monkeypatch):
