@@ -18,6 +18,8 @@ from raftcluster.lifecycle import bootstrap, keeping_data
 from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.membership.reconciliation import reconciler
 from raftcluster.node import firewall_rules
+from raftcluster.objects import FellBehind
+from raftcluster.server.call_server import CallServer
 from raftcluster.testing import Cluster
 from raftcluster.transport import mint
 from tests.support.helpers import eventually, free_ports
@@ -87,6 +89,27 @@ def test_hosts_join_with_a_preview_and_dismantle_their_cluster():
         with pytest.raises(Rejected):  # Its earlier success must not count.
             second.join(invitation)
         assert second.state() == "standalone"
+
+
+def test_streams_do_not_end_silently_when_the_node_closes_for_a_dismantling(monkeypatch):
+    drain = CallServer.drain
+
+    def late_drain(server):
+        threading.Event().wait(0.3)  # Lets the closed node's streams end first.
+        drain(server)
+
+    monkeypatch.setattr(CallServer, "drain", late_drain)
+    with Cluster(1, standalone=True) as cluster:
+        worker = cluster.worker(0)
+        with worker.config.watch("site/") as changes, worker.notifications.subscribe() as notifications:
+            worker.config.set("site/name", "a")
+            worker.notifications.publish("info", "a")
+            next(changes)
+            next(notifications)
+            host(cluster, 0).dismantle("test")
+            for stream in (changes, notifications):
+                with pytest.raises(FellBehind):
+                    list(stream)
 
 
 @pytest.mark.nightly
