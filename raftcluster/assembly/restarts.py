@@ -76,7 +76,6 @@ class Restarter:
         self._is_closing = False
         self._has_finished = False
         """Unlike `not is_running`, it is False during the start, when the first calls already arrive."""
-        self._is_being_removed = False
         self._check_port_at = 0.0
 
     @property
@@ -102,17 +101,17 @@ class Restarter:
         """Watch a node that has just been opened."""
         replication = node.replication
         applier = replication.replica.applier
-        self._is_being_removed = False
+        self.handover.is_being_removed = False
         self._removals = removals = RemovalWatch(replication.runtime, node.mesh)
 
         def on_members_changed(index: int) -> None:
-            self._is_being_removed |= ClusterTables(applier.tables("cluster")).removing() == node.api.id
+            self.handover.is_being_removed |= ClusterTables(applier.tables("cluster")).removing() == node.api.id
             if self.directory.can_close_port:
                 removals.on_apply()
                 self.keep_port_open()  # A removal may have taken long, and its host may not know of it yet.
 
         def is_ending() -> bool:
-            is_removed = self._is_being_removed or isinstance(node.api.failure, Removed)
+            is_removed = self.handover.is_being_removed or isinstance(node.api.failure, Removed)
             is_leaving = applier.is_dismantled or node.is_leaving()
             has_other_seed = hash_seed.is_outdated(replication.seed.record)
             return is_leaving or has_other_seed or (is_removed and self.handover.survives_removal)

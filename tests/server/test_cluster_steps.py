@@ -3,7 +3,7 @@
 import os
 import shutil
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from dataclasses import replace
 
@@ -16,6 +16,7 @@ from raftcluster.assembly.remote_cluster import CALLS
 from raftcluster.consensus import snapshots
 from raftcluster.lifecycle import bootstrap, keeping_data
 from raftcluster.mail.quarantine.division import MessageDivision
+from raftcluster.membership.changes import removal
 from raftcluster.membership.reconciliation import reconciler
 from raftcluster.node import firewall_rules
 from raftcluster.objects import FellBehind
@@ -89,6 +90,21 @@ def test_hosts_join_with_a_preview_and_dismantle_their_cluster():
         with pytest.raises(Rejected):  # Its earlier success must not count.
             second.join(invitation)
         assert second.state() == "standalone"
+
+
+def test_change_waits_for_the_next_node_once_the_removal_of_its_host_has_begun(monkeypatch):
+    """In the old cluster, the removal could overtake it, and nobody would know its outcome."""
+    with Cluster(2, standalone=True) as cluster, ThreadPoolExecutor(2) as pool:
+        form(cluster, 1)
+        with monkeypatch.context() as patch:
+            patch.setattr(removal, "decide", lambda view, local, is_paused: [])
+            removed = pool.submit(cluster.client(0).members.remove, "mx1")
+            eventually(lambda: host(cluster, 1).state() == "leaving")
+            change = pool.submit(cluster.worker(1).config.set, "site/name", "mx1")
+            assert not wait([change], 1).done
+        removed.result()
+        change.result()
+        assert [cluster.worker(each).config.get("site/name") for each in (0, 1)] == [None, "mx1"]
 
 
 def test_streams_do_not_end_silently_when_the_node_closes_for_a_dismantling(monkeypatch):
