@@ -215,7 +215,12 @@ def test_first_call_of_a_worker_waits_for_a_service_of_3_0_that_starts_over(tmp_
 def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_node(monkeypatch):
     may_go_on = threading.Event()
     mark = DestructionRecorder.mark
-    monkeypatch.setattr(DestructionRecorder, "mark", lambda *arguments: may_go_on.wait() and mark(*arguments))
+
+    def late_mark(*arguments, **options):
+        may_go_on.wait()
+        mark(*arguments, **options)
+
+    monkeypatch.setattr(DestructionRecorder, "mark", late_mark)
     with Cluster(1, standalone=True) as cluster, ThreadPoolExecutor(2) as pool:
         worker = cluster.worker(0)
         try:
