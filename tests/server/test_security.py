@@ -27,7 +27,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 HOUR = 3600
 PUBLIC_FIELDS = {
-    *("cluster", "root", "name", "instance", "accepts_changes"),
+    *("cluster", "root", "name", "instance", "port", "accepts_changes"),
     *("product", "products", "version", "schema", "migrating", "migrated", "upcoming", "raftcluster.safe-defaults"),
     *("protocol", "oldest", "kind", "messages", "streams"),
 }
