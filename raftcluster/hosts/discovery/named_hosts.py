@@ -39,8 +39,7 @@ class BadHost(Refusal):
 def host(text: str, origin: str = "command line") -> Sighting:
     """Parse one host. Raises `BadHost` if it is invalid."""
 
-    def invalid(reason: str) -> BadHost:
-        remedy = "HOST, HOST:PORT or USER@HOST:PORT"
+    def invalid(reason: str, remedy: str = "HOST, HOST:PORT or USER@HOST:PORT") -> BadHost:
         return BadHost(f"{text[:80]!r} is not a valid host: {reason}", subject=text[:80], remedy=remedy)
 
     user, at, name = text.strip().rpartition("@")
@@ -51,7 +50,7 @@ def host(text: str, origin: str = "command line") -> Sighting:
         raise invalid(f"write {spell_address(name)}")
     name, port = found
     if port in (0, 22):
-        raise invalid(f"'{port}' is not a valid port for the cluster" + "; that of SSH is --ssh-port" * bool(port))
+        raise invalid(f"'{port}' is not a valid port for the cluster", "leave it out; that of SSH is --ssh-port")
     if is_address(name):
         return Sighting(NAME, origin, addresses=(name,), port=port, user=user)
     name = name.removesuffix(".")  # Preserve case, because it matters for ssh_config aliases.
