@@ -11,7 +11,7 @@ from typing import Final
 
 from raftcluster.assembly.client import Client
 from raftcluster.assembly.ssh_client import SshClient
-from raftcluster.errors import OutcomeUnknown, PushFailed, Refusal, Unavailable
+from raftcluster.errors import OutcomeUnknown, PushFailed, Refusal, Rejected, Unavailable
 from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.provider import Inquiry
 from raftcluster.hosts.discovery.ssh_config import ssh_to
@@ -31,7 +31,7 @@ from raftcluster.storage.directory import open_file
 DEADLINE: Final = 300.0
 """The default timeout of a command or a copy, which is enough to install a package."""
 FILE_BYTES: Final = 512 * limits.MIB
-"""Maximum size of a file for `put`, which holds it in memory."""
+"""Maximum size of a file or a folder for `put`, which holds it in memory."""
 _PUT: Final = read_script("put.sh")
 _PUT_FOLDER: Final = read_script("put_folder.sh")
 
@@ -125,10 +125,10 @@ class SshConnection:
         gets only the permissions that both files have. It fails if the account may not give it that owner and group.
 
         Args:
-            file: The local file, of at most 512 MiB, or a folder of such files. Links to files are followed.
+            file: The local file or folder, of at most 512 MiB. Links to files are followed.
             target: The path of the copy, or an existing directory for it. It is relative to the account's home.
             root: If true, root writes the copy, and owns it if it is new.
-            deadline: The timeout in seconds, for each file.
+            deadline: The timeout in seconds.
 
         Raises:
             Refusal: The local file cannot be read.
@@ -137,26 +137,14 @@ class SshConnection:
         """
         path = Path(file)
         if os.path.isdir(path):
-            return self._put_folder(path, os.fspath(target), root, deadline)
-        return self._put_file(path, os.fspath(target), root, deadline)
-
-    def _put_folder(self, path: Path, target: str, root: bool, deadline: float) -> str:
-        with _reading(path):
-            mode = path.stat().st_mode & 0o777 | 0o700  # The owner must be able to fill the copy.
-            entries = [(each, each.is_dir(follow_symlinks=False)) for each in sorted(path.iterdir())]
-        command = ["sh", "-c", _PUT_FOLDER, "sh", target, Path(os.path.abspath(path)).name, f"{mode:o}"]
-        copy = self.run(command, root=root, deadline=deadline).stdout.removesuffix("\n")
-        for each, is_folder in entries:
-            (self._put_folder if is_folder else self._put_file)(each, copy, root, deadline)
-        return copy
-
-    def _put_file(self, path: Path, target: str, root: bool, deadline: float) -> str:
-        with _reading(path), open_file(path) as opened:
-            mode = os.fstat(opened.fileno()).st_mode & 0o777
-            content = read_limited(opened, FILE_BYTES, "let the host download it", path.name)
-        command = ["sh", "-c", _PUT, "sh", target, path.name, str(len(content)), f"{mode:o}"]
-        done = self.run(command, root=root, stdin=base64.encodebytes(content).decode(), deadline=deadline)
-        return done.stdout.removesuffix("\n")
+            name = Path(os.path.abspath(path)).name
+            command = ["sh", "-c", _PUT_FOLDER, "sh", os.fspath(target), name, _folder_mode(path), _PUT]
+            stdin = _pack_folder(path)
+        else:
+            mode, content = _read_file(path)
+            command = ["sh", "-c", _PUT, "sh", os.fspath(target), path.name, str(len(content)), mode]
+            stdin = base64.encodebytes(content).decode()
+        return self.run(command, root=root, stdin=stdin, deadline=deadline).stdout.removesuffix("\n")
 
 
 @contextmanager
@@ -195,6 +183,46 @@ def ssh(
             result = shell.run(["true"], "", DEADLINE)
         _check_status(shell, result)
         yield SshConnection(shell, clients)
+
+
+def _pack_folder(top: Path) -> str:
+    """Return all that the folder holds as the input of put_folder.sh, so that one login copies it."""
+    parts: list[str] = []
+    total = 0
+    for path, is_folder in _entries(top):
+        name = "".join(f"\\0{byte:03o}" for byte in os.fsencode(path.relative_to(top)))
+        if is_folder:
+            parts.append(f"{_folder_mode(path)} folder 0 {name}\n")
+            continue
+        mode, content = _read_file(path)
+        total += len(content)
+        if total > FILE_BYTES:
+            raise Rejected(f"the folder has more than {FILE_BYTES} bytes", subject=str(top), remedy="copy it in parts")
+        encoded = base64.encodebytes(content).decode()
+        parts += [f"{mode} {len(content)} {len(encoded)} {name}\n", encoded]
+    return "".join(parts)
+
+
+def _entries(folder: Path) -> Iterator[tuple[Path, bool]]:
+    """Yield each path below `folder`, and whether it is a folder. A folder comes before what it holds."""
+    with _reading(folder):
+        entries = [(each, each.is_dir(follow_symlinks=False)) for each in sorted(folder.iterdir())]
+    for path, is_folder in entries:
+        yield path, is_folder
+        if is_folder:
+            yield from _entries(path)
+
+
+def _folder_mode(path: Path) -> str:
+    with _reading(path):
+        return f"{path.stat().st_mode & 0o777 | 0o700:o}"  # The owner must be able to fill the copy.
+
+
+def _read_file(path: Path) -> tuple[str, bytes]:
+    """Return the file's mode in octal, and its content."""
+    with _reading(path), open_file(path) as opened:
+        mode = os.fstat(opened.fileno()).st_mode & 0o777
+        return f"{mode:o}", read_limited(opened, FILE_BYTES, "let the host download it", path.name)
 
 
 @contextmanager

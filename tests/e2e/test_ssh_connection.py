@@ -57,6 +57,32 @@ def test_folder_is_copied_with_all_that_it_holds(site: SshSite) -> None:
     )
 
 
+def test_folder_of_many_files_takes_one_login(site: SshSite) -> None:
+    run(
+        site,
+        """
+        import subprocess, sys
+
+        names = ["empty", "-n", "100%\\\\n", "line break\\n", "grüße", "a/b/c", *map(str, range(20))]
+        for number, name in enumerate(names):
+            file = Path("/root/many", name)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(os.urandom(number * 9_999))
+            file.chmod(0o755 if number % 2 else 0o640)
+        Path("/root/many/unused").mkdir()
+        listing = "cd many; (find . -exec stat -c '%a %n' {} +; find . -type f -exec sha256sum {} +) | sort | cksum"
+        listing = f"export LC_ALL=C; {listing}"
+        programs = []
+        sys.addaudithook(lambda event, arguments: event == "subprocess.Popen" and programs.append(arguments[0]))
+        with raftcluster.ssh("mx1.test", by_password, password=password) as host:
+            programs.clear()
+            host.put("/root/many")
+            assert len(programs) == 1, programs
+            assert host.run(listing).stdout == subprocess.check_output(listing, shell=True, cwd="/root", text=True)
+        """,
+    )
+
+
 def test_one_login_has_the_password_and_the_acceptance_for_every_call(site: SshSite) -> None:
     run(
         site,
