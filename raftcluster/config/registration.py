@@ -78,6 +78,8 @@ def register_schema(host: Host, products: Products, prefix: str, document: Value
         running = products()
         fields = _with_former_rules(document["properties"], known, {*running.values()} - {running.get(host.name, "")})
         proposed = _successor(known, prefix, version, {**document, "properties": fields | kept})
+        if not _is_value(proposed.document, limits.CONFIG_INLINE_BYTES):  # The former rules must not block the upgrade.
+            proposed = _successor(known, prefix, version, {**document, "properties": document["properties"] | kept})
         before = known
         try:
             if _propose(host, proposed, end):
@@ -255,9 +257,9 @@ def _supported_keywords(schema: dict[str, Value]) -> dict[str, Value]:
     return supported
 
 
-def _is_value(value: Value) -> bool:
+def _is_value(value: Value, most: int = limits.CONFIG_VALUE_BYTES) -> bool:
     try:
-        pack_value(value)
+        pack_value(value, most)
     except Rejected:
         return False
     return True

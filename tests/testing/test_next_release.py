@@ -1,6 +1,7 @@
 """A product rehearses its rolling upgrade and its wizard with `raftcluster.testing.Cluster`."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
+from typing import Literal
 
 import pytest
 
@@ -87,6 +88,16 @@ def test_value_that_an_old_host_cannot_read_is_refused_until_that_host_is_upgrad
     upgrade(cluster, 2)
     new.set("spam/threshold", 60.5)
     assert cluster.worker(2).config.load("spam", Settings2, version=2, consistency="linearizable").threshold == 60.5
+
+
+def test_large_type_can_be_widened_during_an_upgrade(cluster):
+    def zones(count):
+        names = tuple(f"zone-{number:022}" for number in range(count))
+        return make_dataclass("Zones", [("zone", Literal[names], names[0])])
+
+    cluster.worker(1).config.register("zones", zones(1_300))  # It takes more than half of the room for a type.
+    upgrade(cluster, 0)
+    assert cluster.worker(0).config.register("zones", zones(1_301), version=2) == 2
 
 
 def test_host_that_has_missed_the_dismantling_is_standalone_once_it_has_started():
