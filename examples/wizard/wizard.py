@@ -60,7 +60,8 @@ def install(shell: SshConnection, host: str) -> None:
 
 
 def may_stop(client: Client) -> bool:
-    return client.status().get("may_stop", False)
+    status = client.status()
+    return status.get("may_stop", False) or len(status["members"]) == 1  # With raftcluster 3.0, a lone host says no.
 
 
 def wait_until(client: Client, condition: Callable[[Client], bool]) -> None:

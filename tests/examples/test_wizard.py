@@ -1,8 +1,12 @@
 """Products of examples/wizard go from standalone to a cluster and back, while mail, settings and triplets arrive."""
 
+import runpy
+import sys
+
 import pytest
 
-from tests.examples.wizard_site import Site
+from raftcluster.testing import Cluster
+from tests.examples.wizard_site import SCRIPT, Site
 from tests.lifecycle.crash_points import LEAVING, MERGED, MOVE, STEPS
 
 pytestmark = pytest.mark.slow
@@ -22,6 +26,20 @@ def test_two_hosts_form_and_dismantle_a_cluster_under_mail(tmp_path):
         site.join(mx2, mx1)
         site.dismantle(mx1)
         assert set(site.release_all().values()) == {1}
+
+
+@pytest.mark.filterwarnings("ignore:'typing.ByteString':DeprecationWarning")  # aiosmtpd imports it.
+def test_lone_host_may_be_upgraded_although_it_answers_as_3_0_does(monkeypatch):
+    monkeypatch.setattr("raftcluster.node.status.may_stop", lambda status, gives_up_vote: False)
+    monkeypatch.syspath_prepend(SCRIPT.parent)
+    monkeypatch.delitem(sys.modules, "gateway", raising=False)
+    wizard = runpy.run_path(str(SCRIPT.with_name("wizard.py")))
+    del sys.modules["gateway"]  # Other tests have modules of this name.
+    with Cluster(2, standalone=True, mail=False) as cluster:
+        first, second = cluster.client(0), cluster.client(1)
+        assert wizard["may_stop"](first)
+        second.cluster.join(first.cluster.invite("mx1", ["127.0.0.1"]))
+        assert not wizard["may_stop"](first)
 
 
 @pytest.mark.nightly
