@@ -38,6 +38,8 @@ def test_wizard_asks_before_it_replaces_settings_or_splits_a_cluster():
 
         wizard["join"](first, second, lambda question: True)
         eventually(lambda: second.cluster.state() == "member")
+        wizard["join"](first, second, questions.append)  # The page says that it is safe to take a step again.
+        assert not questions
         cluster.kill(0)
         eventually(lambda: second.cluster.state() == "cut-off")
         wizard["leave"](second, lambda question: not questions.append(question))
