@@ -61,7 +61,7 @@ def test_folder_of_many_files_takes_one_login(site: SshSite) -> None:
     run(
         site,
         """
-        import subprocess, sys
+        import subprocess
 
         names = ["empty", "-n", "100%\\\\n", "line break\\n", "grüße", "a/b/c", *map(str, range(20))]
         for number, name in enumerate(names):
