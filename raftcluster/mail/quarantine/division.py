@@ -30,7 +30,7 @@ from itertools import batched, chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftcluster.errors import RaftclusterError, TryAgain
+from raftcluster.errors import RaftclusterError
 from raftcluster.extension import NodeContext
 from raftcluster.internal.merging import all_rows
 from raftcluster.machine import ReadTables, StateMachine, Tables
@@ -51,7 +51,6 @@ from raftcluster.mail.quarantine.merging import dropped_batches
 from raftcluster.mail.quarantine.proposals import propose
 from raftcluster.mail.quarantine.reasons import is_kept_by_node
 from raftcluster.mail.quarantine.results import SHARED
-from raftcluster.membership.changes.removal import being_removed
 from raftcluster.membership.state.audit_trail import ITSELF
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
@@ -156,10 +155,7 @@ class MessageDivision(Divisible):
     # ---- Removal of a member
 
     def begin_hand_over(self, member: Member) -> int:
-        try:
-            return int(propose(self._context.host, ["hand-over", member.node_id, member.name]))
-        except TryAgain as error:
-            raise being_removed(error.subject) from error
+        return int(propose(self._context.host, ["hand-over", member.node_id, member.name]))
 
     def complete_hand_over(self, member: Member, pause: int) -> None:
         # A member that is not linked, or runs no quarantine, was not asked which files it has.

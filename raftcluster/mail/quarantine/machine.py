@@ -56,6 +56,7 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.machines.confinement import has_consistent_results, has_safe_defaults, has_strict_guarantees
 from raftcluster.internal.machines.feature_gate import GatedMachine
@@ -403,7 +404,7 @@ class QuarantineMachine(GatedMachine):
         if pause is None or pause.node_id == node_id or time >= pause.until:
             return
         if self.gate.member_named(pause.node) == pause.node_id:
-            raise TryAgain(f"{pause.node} is being removed", subject=pause.node, remedy="try again later")
+            raise try_again("change-under-way", f"{pause.node} is being removed", subject=pause.node)
 
     def tick(self, tables: Tables, time: int) -> None:
         """Apply a changed retention to the next batch of messages, and remove expired messages."""

@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, TryAgain
+from raftcluster.errors import RaftclusterError
 from raftcluster.internal.error_classes import try_again
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
+from raftcluster.membership.changes.removal import being_removed
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.teardown.division import Divisible
 from raftcluster.membership.trust.keystore import Keystore
@@ -93,9 +94,9 @@ def hand_over_files(
         for kind in divisibles:
             try:
                 pause = kind.begin_hand_over(member)
-            except TryAgain:
-                raise
-            except RaftclusterError:
+            except RaftclusterError as error:
+                if error.code == "change-under-way":
+                    raise being_removed(error.subject) from error
                 break
             pauses.append((kind, pause))
             on_failure.callback(_cancel_hand_over, kind, member, pause)

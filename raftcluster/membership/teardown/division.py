@@ -60,7 +60,7 @@ class Divisible(ABC):
     def begin_hand_over(self, member: Member) -> int:
         """Keep a running member from adding records, because it is about to be removed. Return an id for that pause.
 
-        Raises `TryAgain` during the pause of another member.
+        During the pause of another member, raises an error with the code `change-under-way` and its name as subject.
         """
 
     @abstractmethod
