@@ -129,7 +129,7 @@ def test_absent_voter_finds_its_cluster_although_all_members_that_it_knew_are_re
                 patch.setattr(new.members._node, "has_firewall", True)
                 with pytest.raises(TryAgain, match="mx2 is down, and knows no member but mx1") as caught:
                     new.members.remove("mx1")
-            assert caught.value.remedy == "start mx2 first, or remove it if it is gone for good"
+            assert caught.value.remedy == "first start mx2, or remove mx2, which can then rejoin with a token"
 
             new.members.remove("mx1", wait_s=SECONDS)
             cluster.stop(1)

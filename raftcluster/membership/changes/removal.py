@@ -173,11 +173,12 @@ def check_way_back(view: ClusterView, generations: Sequence[Generation], up: Col
         met = {node_id for each in generations if absent.node_id in each.switched for node_id in each.holders()}
         known = {each.node_id for each in current if each.node_id in met or each.joined_at <= absent.joined_at}
         if known - {absent.node_id} == {member.node_id}:
+            stopped = absent.name if member.node_id in up else f"{member.name} and {absent.name}"
             raise try_again(
                 "member-down",
                 f"{absent.name} is down, and knows no member but {member.name}, so it could not find the cluster again",
                 subject=absent.name,
-                remedy=f"start {absent.name} first, or remove it if it is gone for good",
+                remedy=f"first start {stopped}, or remove {absent.name}, which can then rejoin with a token",
             )
 
 
