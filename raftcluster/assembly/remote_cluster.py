@@ -63,7 +63,7 @@ class ClusterHost(ApiPart):
         """Move this standalone host into the cluster of an invitation, with its work and its records.
 
         The cluster's configuration replaces the host's, which remains in a backup. If the join fails, the host goes
-        on alone.
+        on alone. The call waits while the cluster's tables are copied, so on a slow line, raise the client's `timeout`.
 
         Args:
             invitation: The result of `invite` on a member.
