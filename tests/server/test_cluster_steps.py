@@ -1,5 +1,6 @@
 """A service with `standalone` takes the steps of `Client.cluster`, and goes on alone when it loses its cluster."""
 
+import json
 import os
 import shutil
 import threading
@@ -15,6 +16,7 @@ from raftcluster.assembly import restarts
 from raftcluster.assembly.remote_cluster import CALLS
 from raftcluster.consensus import snapshots
 from raftcluster.lifecycle import bootstrap, keeping_data
+from raftcluster.lifecycle.backup import online, recovery
 from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.membership.changes import removal
 from raftcluster.membership.reconciliation import reconciler
@@ -369,6 +371,82 @@ def test_dismantling_names_each_host_that_keeps_more_than_its_share(monkeypatch,
             assert cautions[messages[2]]
         else:
             assert cautions == {messages[2]: ""}
+
+
+def test_others_keep_the_share_of_a_member_that_is_lost_between_its_claims_and_its_report(monkeypatch):
+    claim_share = MessageDivision.claim_share
+    has_claimed, is_lost = threading.Event(), threading.Event()
+
+    def claim_and_hang(self, on_progress):
+        claim_share(self, on_progress)
+        if self._context.host.name == "mx2":
+            has_claimed.set()
+            while not is_lost.wait(0.05):
+                on_progress()  # It raises once the node is killed.
+
+    with Cluster(3, standalone=True, quarantine=True) as cluster, ThreadPoolExecutor(1) as pool:
+        form(cluster, 1, 2)
+        message = hold(cluster, 2, "from mx2")
+        eventually(lambda: (cluster.path(0) / "quarantine" / message).exists())
+        monkeypatch.setattr(MessageDivision, "claim_share", claim_and_hang)
+        dismantling = pool.submit(host(cluster, 0).dismantle, "test")
+        try:
+            eventually(has_claimed.is_set)
+            cluster._end(2, lambda node: node.kill())  # `kill` would wait for the end of the dismantling.
+        finally:
+            is_lost.set()
+        with pytest.raises(raftcluster.Incomplete, match="mx2"):
+            dismantling.result()
+        assert cluster.client(0).quarantine.show(message).recipients[0].caution
+
+
+def test_slow_checkpoint_does_not_keep_a_dismantling_from_dividing_the_mail(monkeypatch):
+    with Cluster(2, standalone=True, quarantine=True) as cluster:
+        form(cluster, 1)
+        message = hold(cluster, 1, "from mx1")
+        monkeypatch.setattr(online, "_CHECKPOINT_SECONDS", 0)
+        monkeypatch.setattr(online, "_checkpoint", lambda replica: 0)
+        host(cluster, 0).dismantle("test")
+        eventually(lambda: host(cluster, 1).state() == "standalone")
+        assert (held(cluster, 0), held(cluster, 1)) == (set(), {message})
+        assert not cluster.client(1).quarantine.show(message).recipients[0].caution
+
+
+def test_removal_during_a_dismantling_is_refused_for_that_reason(monkeypatch):
+    claim_share = MessageDivision.claim_share
+    is_claiming, may_go_on = threading.Event(), threading.Event()
+
+    def claim_later(self, on_progress):
+        is_claiming.set()
+        may_go_on.wait()
+        claim_share(self, on_progress)
+
+    with Cluster(2, standalone=True, quarantine=True) as cluster:
+        form(cluster, 1)
+        monkeypatch.setattr(MessageDivision, "claim_share", claim_later)
+        node = cluster[0]
+        try:
+            node.destroy("test", every_node=True, keep_data=True)
+            eventually(is_claiming.is_set)
+            with pytest.raises(raftcluster.RaftclusterError, match=r"being (destroyed|dismantled)"):
+                node.members.remove("mx1")
+        finally:
+            may_go_on.set()
+        eventually(lambda: host(cluster, 0).state() == host(cluster, 1).state() == "standalone")
+
+
+def test_marker_of_a_dismantling_has_only_the_fields_that_the_command_line_of_3_0_accepts(monkeypatch):
+    continue_alone = recovery.continue_alone
+    markers = []
+
+    def read_marker(directory, *arguments):
+        markers.append(json.loads((directory.path / "leave.json").read_bytes()))
+        continue_alone(directory, *arguments)
+
+    monkeypatch.setattr(recovery, "continue_alone", read_marker)
+    with Cluster(1, standalone=True, quarantine=True) as cluster:
+        host(cluster, 0).dismantle("test")
+    assert [sorted(each) for each in markers] == [["author", "cluster_id", "event_id", "reason"]]
 
 
 def test_preview_can_be_repeated_along_with_a_join_that_has_used_its_invitation(monkeypatch):

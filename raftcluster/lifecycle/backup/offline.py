@@ -182,7 +182,7 @@ class StoppedNode(Closing):
     def keep_share(self, divisibles: Iterable[Divisible], node_id: str, *, has_waited: bool) -> None:
         """Make `found_cluster` keep only this node's share of the `divisibles` and of the queued items.
 
-        `has_waited` is that of the `LeaveMarker`.
+        For `has_waited`, see `node_record.WAITED_FOR`.
         """
         view = self.view()
         overlay = self.applier.overlay

@@ -52,7 +52,7 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.changes.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.joining.creation import first_generation
 from raftcluster.membership.joining.join_protocol import request_greeting
-from raftcluster.membership.joining.node_record import JOINED_WITH, LEFT, SUCCEEDS, TWO_HOSTS, has_mail
+from raftcluster.membership.joining.node_record import JOINED_WITH, LEFT, SUCCEEDS, TWO_HOSTS, WAITED_FOR, has_mail
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.state.audit_trail import attributed
@@ -343,7 +343,7 @@ def continue_alone(
             view = state.view()
             if view.is_dismantled or is_removed(directory.path, view, node["node_id"]):
                 decision[SUCCEEDS] = node["cluster_id"]
-            decision |= {"has_waited": marker.has_waited, "unheard": unheard_members(view)}
+            decision["unheard"] = unheard_members(view)
             _store_decision(directory, node, decision)
         _execute(directory, node, state, decision, extensions, system_log)
 
@@ -652,9 +652,8 @@ def _execute(
         state.mark_origins()
         if left:
             kinds = [kind for each in extensions for kind in each.recorded_files]
-            state.keep_share(
-                [kind for kind in kinds if isinstance(kind, Divisible)], me, has_waited=bool(decision.get("has_waited"))
-            )
+            divisibles = [kind for kind in kinds if isinstance(kind, Divisible)]
+            state.keep_share(divisibles, me, has_waited=node.get(WAITED_FOR) == left)
         else:
             _sign(directory, keystore, former, info, generation, decision["decided_at"])
         failpoints.reach("recover.tables.before")
@@ -667,7 +666,7 @@ def _execute(
     about = {**node, "cluster_id": info.cluster_id, "cluster": info.name, "founder": me}
     if left:
         about[LEFT] = {"event_id": left, "members": removed, "cluster_id": former.cluster_id}
-        for field_name in ("recovered_from", "restored_from", JOINED_WITH, TWO_HOSTS):
+        for field_name in ("recovered_from", "restored_from", JOINED_WITH, TWO_HOSTS, WAITED_FOR):
             about.pop(field_name, None)
         for file in (STATEMENT, REMOVED):
             (directory.path / file).unlink(missing_ok=True)

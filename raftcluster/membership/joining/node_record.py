@@ -28,6 +28,11 @@ LEFT: Final = "left"
 
 Since 4.0, it also has the former "cluster_id".
 """
+WAITED_FOR: Final = "waited_for"
+"""Field of node.json with the event id of a dismantling in which the node has waited for the others' reports.
+
+It is not in leave.json, because the command line of 3.0 reads that file, and refuses further fields.
+"""
 SUCCEEDS: Final = "succeeds"
 """Field of node.json with the id of the host's former cluster, if none of that cluster's records were lost on the way.
 

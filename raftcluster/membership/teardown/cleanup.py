@@ -23,7 +23,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -94,15 +94,11 @@ class LeaveMarker:
     cluster_id: str
     author: str
     reason: str
-    has_waited: bool = False
-    """True if the node has run from its claims in a dismantling until it stopped waiting for the others' reports."""
 
 
-def mark_leaving(
-    directory: DataDirectory, event_id: str, author: str, reason: str, *, has_waited: bool = False
-) -> LeaveMarker:
+def mark_leaving(directory: DataDirectory, event_id: str, author: str, reason: str) -> LeaveMarker:
     """Write the marker that makes the node a cluster of one before it runs again, and return it."""
-    marker = LeaveMarker(event_id, directory.read_node()["cluster_id"], author, reason, has_waited)
+    marker = LeaveMarker(event_id, directory.read_node()["cluster_id"], author, reason)
     directory.write(LEAVE, json.dumps(asdict(marker), indent=2, sort_keys=True).encode())
     return marker
 
@@ -112,8 +108,7 @@ def find_leave_marker(path: Path) -> LeaveMarker | None:
     content = read_object(path / LEAVE)
     if content is None:
         return None
-    kinds = {name: type(value) for name, value in {"has_waited": False, **content}.items()}
-    if kinds != {field.name: field.type for field in fields(LeaveMarker)}:
+    if set(content) != set(LeaveMarker.__match_args__) or not all(isinstance(each, str) for each in content.values()):
         raise damaged(path / LEAVE, "its fields are missing or invalid")
     return LeaveMarker(**content)
 

@@ -12,6 +12,7 @@ from raftcluster.events.catalogue import utc_time
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal import failpoints
 from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
+from raftcluster.membership.joining.node_record import WAITED_FOR
 from raftcluster.membership.state.audit_trail import ITSELF
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
@@ -98,9 +99,11 @@ class DestructionRecorder:
                 propose(["keep-queues", self._node_id])
         for each in self._divisibles:
             each.claim_share(on_progress)
-        # The report tells the others that this node knows its share, even after a crash.
+        # With a checkpoint, this node knows its share even after a crash. The claims hold without one, so a slow disk
+        # must not keep the node from reporting: every host would then keep and mark the whole share.
         if self._divisibles and self._checkpoint is not None:
-            self._checkpoint()
+            with suppress(Unavailable):
+                self._checkpoint()
 
     def record(self, view: ClusterView, links: list[ManifestLink]) -> None:
         """Build the tombstone from the cluster's tables, and archive it with the destruction event (teardown step 1).
@@ -135,14 +138,16 @@ class DestructionRecorder:
         """Mark the data directory as destroyed (teardown step 2).
 
         `unheard` names the members that have not confirmed that they archived the tombstone. A node that keeps its data
-        records them when it is converted, which a crash cannot skip. `has_waited` is for its `LeaveMarker`.
+        records them when it is converted, which a crash cannot skip. For `has_waited`, see `WAITED_FOR`.
         """
         event_id = statement.event_id
         if unheard and not statement.keep_data:
             self._recorder.note("members-not-heard", event_id=event_id, members=[*unheard])
         failpoints.reach("destroy.mark.before")
         if statement.keep_data:
-            cleanup.mark_leaving(self._directory, event_id, ITSELF, statement.reason, has_waited=has_waited)
+            if has_waited:
+                self._directory.update_node(**{WAITED_FOR: event_id})
+            cleanup.mark_leaving(self._directory, event_id, ITSELF, statement.reason)
         else:
             cleanup.mark(self._directory, event_id, "" if statement.keep_software else self._software)
         failpoints.reach("destroy.mark.after")
