@@ -365,6 +365,6 @@ def _binder(api: Callable[..., object], *, as_given: bool = False) -> _Binder:
             return defaults | given
         if are_scalars(given.values()):
             return given
-        return {name: plain_argument(api, name, each, keeps_issuers=True) for name, each in given.items()}
+        return {name: plain_argument(api, name, each) for name, each in given.items()}
 
     return by_name

@@ -22,7 +22,6 @@ from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.records import Decoder, unchanged
 from raftcluster.internal.retries.cluster_binding import ClusterBinding
-from raftcluster.internal.retries.cluster_numbers import current_numbers
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Idle, Iteration
 from raftcluster.internal.waiting.deadlines import Deadline
 from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
@@ -283,7 +282,7 @@ def listing(client: NodeClient, call: SocketCall, arguments: dict[str, Value]) -
     """
     seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
     outgoing = OutgoingCall(call, arguments, None, seconds, client.patience(), client.timeout or ANSWER_SECONDS)
-    return list(wait_for_result(client, outgoing._replace(numbers=current_numbers.get()), is_listing=True))
+    return list(wait_for_result(client, outgoing, is_listing=True))
 
 
 def _attach(iteration: Any, remote: RemoteCursor) -> Callable[[], object]:

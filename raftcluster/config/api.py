@@ -103,7 +103,7 @@ class Config:
         )
         self.local = LocalConfig(backend.local)
 
-    @offered(right="change", workers=True, numbers="revision")
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def set(
@@ -145,7 +145,7 @@ class Config:
 
     aset = to_async(set)  # noqa: A003
 
-    @offered(right="change", workers=True, numbers="revision")
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def delete(
@@ -178,7 +178,7 @@ class Config:
 
     adelete = to_async(delete)
 
-    @offered(right="change", workers=True, numbers="revision")
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def transact(
@@ -453,7 +453,7 @@ class Config:
     def _report_load(self, source: str, problem: str) -> None:
         self._backend.worker_problems.note(time.monotonic(), source, problem, process="the node")
 
-    @offered(right="change", workers=True, is_listing=True, numbers="revision")
+    @offered(right="change", workers=True, is_listing=True)
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
         """Return the latest configuration changes, newest first.
 
@@ -477,7 +477,7 @@ class Config:
 
     averify = to_async(verify)
 
-    @offered(right="change", workers=True, is_brief=True, numbers="revision")
+    @offered(right="change", workers=True, is_brief=True)
     def revision_at(self, moment: float) -> int:
         """Return the revision that was current at a given time.
 
@@ -495,7 +495,7 @@ class Config:
 
     arevision_at = to_async(revision_at)
 
-    @offered(right="change", workers=True, is_listing=True, numbers="revision")
+    @offered(right="change", workers=True, is_listing=True)
     def at(self, revision: int, prefix: str = "") -> dict[str, ConfigVersion]:
         """Return the version that each key with `prefix` had at `revision`, as a dict by key.
 
@@ -509,7 +509,7 @@ class Config:
 
     aat = to_async(at)
 
-    @offered(right="change", workers=True, is_listing=True, numbers="revision")
+    @offered(right="change", workers=True, is_listing=True)
     def diff(self, first: int, second: int | None = None, prefix: str = "") -> list[Difference]:
         """Return the keys whose values differ between two revisions, each with both versions.
 
@@ -525,7 +525,7 @@ class Config:
 
     adiff = to_async(diff)
 
-    @offered(right="change", workers=True, numbers="revision")
+    @offered(right="change", workers=True)
     @draws_one_id
     def rollback(
         self,
@@ -571,7 +571,7 @@ class Config:
 
     aget = to_async(get)
 
-    @offered(right="change", workers=True, numbers="revision")
+    @offered(right="change", workers=True)
     def effective(
         self, key: str, node: str | None = None, *, consistency: Consistency = "local"
     ) -> ConfigVersion | None:
@@ -585,7 +585,7 @@ class Config:
 
     aeffective = to_async(effective)
 
-    @offered(right="change", workers=True, numbers="revision")
+    @offered(right="change", workers=True)
     def entry(self, key: str, *, consistency: Consistency = "local") -> ConfigVersion | None:
         """Return the current version of `key`, or None if it is not set. Overrides of the key are ignored.
 
@@ -596,7 +596,7 @@ class Config:
 
     aentry = to_async(entry)
 
-    @offered(right="change", workers=True, is_listing=True, numbers="revision")
+    @offered(right="change", workers=True, is_listing=True)
     def history(
         self, key: str, limit: int = core_limits.HISTORY_REVISIONS, *, consistency: Consistency = "local"
     ) -> list[ConfigVersion]:
@@ -619,7 +619,7 @@ class Config:
 
     akeys = to_async(keys)
 
-    @offered(right="read", workers=True, is_awaited=True, numbers="revision")
+    @offered(right="read", workers=True, is_awaited=True)
     def revision(self, *, consistency: Consistency = "local") -> int:
         """Return the revision of the newest change of any key, or 0 if there has been none."""
         return self._host.query(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
@@ -628,7 +628,7 @@ class Config:
         """The asyncio version of `revision`."""
         return await self._host.aquery(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
-    @offered(right="change", workers=True, is_stream=True, is_awaited=True, numbers="revision")
+    @offered(right="change", workers=True, is_stream=True, is_awaited=True)
     def watch(self, prefix: str = "", since: int | str | None = None) -> Iteration[ConfigVersion]:
         """Watch the configuration for changes.
 

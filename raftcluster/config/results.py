@@ -3,7 +3,6 @@
 from typing import NamedTuple
 
 from raftcluster.codec import Value
-from raftcluster.internal.retries.issuers import like
 
 
 class ConfigVersion(NamedTuple):
@@ -25,7 +24,7 @@ class ConfigVersion(NamedTuple):
     @property
     def position(self) -> str:
         """The `since` with which a watch resumes after this change. The changes of a transaction share a revision."""
-        return like(self.revision, f"{self.revision}:{self.key}")
+        return f"{self.revision}:{self.key}"
 
 
 class Schema(NamedTuple):

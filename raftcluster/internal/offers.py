@@ -13,7 +13,6 @@ class OfferOptions(TypedDict, total=False):
     right: Right | None
     workers: bool
     waits: str
-    numbers: str
     repeatable: bool
     is_idempotent_change: bool
     is_brief: bool

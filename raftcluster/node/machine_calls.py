@@ -287,7 +287,6 @@ class RemoteObjects(ApiPart):
         _watch_object,
         run=_watch_object,
         resumption=Resumption("number"),
-        numbers="number",
         run_in_loop=lambda node, **given: node.objects.awatch(**given),
     )
 

@@ -74,7 +74,7 @@ class Notifications:
         self._backend = subscriptions
         host.on_apply(NAME, self._backend.signal)
 
-    @offered(right="change", workers=True, numbers="position")
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def publish(
@@ -111,7 +111,7 @@ class Notifications:
 
     apublish = to_async(publish)
 
-    @offered(right="change", workers=True, numbers="position")
+    @offered(right="change", workers=True)
     @draws_one_id
     @steps.stepwise
     async def acknowledge(self, position: int, *, author: str = "", deadline: float = limits.CALL_SECONDS) -> bool:
@@ -135,7 +135,7 @@ class Notifications:
 
     aacknowledge = to_async(acknowledge)
 
-    @offered(right="read", workers=True, numbers="position")
+    @offered(right="read", workers=True)
     def list(
         self, *, after: int = 0, acknowledged: bool = False, consistency: Consistency = "linearizable"
     ) -> "list[Notification]":
@@ -195,7 +195,7 @@ class Notifications:
         """
         return self._backend.add(AsyncIteration(self._cursor(consumer, since, batch)))
 
-    @offered(right="read", workers=True, is_awaited=True, numbers="position")
+    @offered(right="read", workers=True, is_awaited=True)
     def cursor(self, consumer: str, *, consistency: Consistency = "linearizable") -> int | None:
         """Return the position up to which `consumer` has handled everything, or None for an unknown consumer."""
         check_consumer(consumer)
@@ -206,7 +206,7 @@ class Notifications:
         check_consumer(consumer)
         return await self._host.aquery(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
-    @offered(right="change", workers=True, is_brief=True, numbers="position")
+    @offered(right="change", workers=True, is_brief=True)
     @draws_one_id
     @steps.stepwise
     async def advance(self, consumer: str, position: int) -> None:
@@ -220,7 +220,7 @@ class Notifications:
 
     aadvance = to_async(advance)
 
-    @offered(right="change", workers=True, is_brief=True, numbers="position")
+    @offered(right="change", workers=True, is_brief=True)
     @draws_one_id
     @steps.stepwise
     async def seek(self, consumer: str, position: int) -> None:
@@ -241,7 +241,7 @@ class Notifications:
 
     aforget = to_async(forget)
 
-    @offered(right="read", workers=True, numbers="position")
+    @offered(right="read", workers=True)
     def last(self, *, consistency: Consistency = "local") -> int:
         """Return the position of the newest notification, or 0 if there has been none."""
         return self._host.query(NAME, lambda tables, _: read_last(tables), consistency=consistency)

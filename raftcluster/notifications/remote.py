@@ -44,7 +44,6 @@ _FOLLOW: Final = CALLS.add(
         run_in_loop=_afollow,
         right="read",
         is_stream=True,
-        numbers="position",
         resumption=Resumption("position"),
     )
 )

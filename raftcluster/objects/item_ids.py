@@ -1,4 +1,4 @@
-"""The ids of a queue's items in a worker, where they are valid only in their cluster. See `cluster_numbers`."""
+"""The ids of a queue's deliveries in a worker, where they are valid only in their cluster. See `cluster_numbers`."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

@@ -33,7 +33,6 @@ from raftcluster import (
     once,
 )
 from raftcluster.internal.annotations import signature_of
-from raftcluster.internal.retries.issuers import ClusterNumber
 from raftcluster.internal.retries.request_ids import is_drawing
 from raftcluster.server.call_server import offered_calls
 from raftcluster.server.control_server import GroupServer
@@ -228,7 +227,7 @@ def types_in(value):
         return type(value), [types_in(each) for each in value]
     if isinstance(value, list | tuple):
         return type(value), [types_in(each) for each in value[:1]]
-    return int if type(value) is ClusterNumber else type(value)  # Only another process needs to know the cluster.
+    return type(value)
 
 
 def differences(site, path: str, changed: dict) -> Iterator[str]:

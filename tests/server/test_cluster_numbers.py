@@ -1,21 +1,15 @@
-"""A number or a request id from one cluster means nothing in another, unless its item has come along."""
+"""A delivery or a request id from one cluster means nothing in another, unless its item has come along."""
 
 import asyncio
 import json
 import pickle
 import queue
-from contextlib import closing
 from functools import partial
 
+import msgspec
 import pytest
 
-from raftcluster import OutcomeUnknown, RevisionMismatch, once
-from raftcluster.config import remote as config_calls
-from raftcluster.internal.annotations import signature_of
-from raftcluster.mail.files import remote as file_calls
-from raftcluster.mail.greylist import remote as greylist_calls
-from raftcluster.node import machine_calls
-from raftcluster.notifications import remote as notification_calls
+from raftcluster import OutcomeUnknown, once
 from raftcluster.objects import Dict, FellBehind, Queue, command
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
@@ -56,23 +50,19 @@ def batch_of(method, *arguments):
 
 
 @pytest.mark.slow
-def test_ids_from_before_a_join_name_no_job_of_the_joined_cluster(hosts):
+def test_deliveries_from_before_a_join_name_no_job_of_the_joined_cluster(hosts):
     theirs, jobs = Jobs(hosts.worker(0)), Jobs(hosts.worker(1))
-    for each in (theirs, jobs):
-        each.schedule("dead", max_attempts=1)
-        each.fail(each.take().id, 1)
-    (letter,) = jobs.dead_letters()
-    ids = [jobs.put("own"), submitted(jobs.put, "own")[0], *batch_of(jobs.put, "own")]
-    ids += [jobs.get().id, asyncio.run(jobs.aget()).id, pickle.loads(pickle.dumps(jobs.take())).id]
-    assert ids == [2, 3, 4, 2, 3, 4]
-    for _ in range(3):
+    for _ in range(5):
         theirs.put("theirs")
+        jobs.put("own")
+    deliveries = [jobs.get(), asyncio.run(jobs.aget()), pickle.loads(pickle.dumps(jobs.take()))]
+    deliveries += [submitted(jobs.take)[0], *batch_of(jobs.take)]
+    ids = [each.id for each in deliveries]
+    assert ids == [1, 2, 3, 4, 5]
     join(hosts)
-    running = [jobs.take(600) for _ in range(3)]
-    assert [(each.id, each.item) for each in running] == [(2, "theirs"), (3, "theirs"), (4, "theirs")]
+    running = [jobs.take(600) for _ in ids]
+    assert [(each.id, each.item) for each in running] == [(number, "theirs") for number in ids]
 
-    assert not jobs.retry(letter.id)
-    assert not jobs.discard(letter.id)
     for old in ids:
         assert jobs.find(old) is None
         assert not jobs.postpone(old, 1, 0)
@@ -88,60 +78,20 @@ def test_ids_from_before_a_join_name_no_job_of_the_joined_cluster(hosts):
     # To anything but its queue, an id is ordinary data.
     Notes(hosts.worker(1)).set("last", ids[0])
     hosts.worker(1).notifications.publish("info", "done", payload=ids[0])
-    assert json.dumps(ids[0]) == "2"
+    hosts.worker(1).config.set("a/last", {"id": ids[0]})
+    assert json.dumps(ids[0]) == "1"
     assert all(jobs.postpone(each.id, each.attempt, 600) and jobs.acknowledge(each.id) for each in running)
-    assert theirs.discard(1)
 
 
 @pytest.mark.slow
-def test_revisions_positions_and_request_ids_from_before_a_join_are_refused(hosts):
-    for worker in map(hosts.worker, (0, 1)):
-        with worker.config.watch() as changes, Notes(worker).table.watch() as rows:
-            revision = worker.config.set("a/b", worker.name)
-            Notes(worker).set("a", 1)
-            change, row = next(changes), next(rows)
-        settings = worker.greylist.configure({"delay": 61})
-        position = worker.notifications.publish("info", worker.name)
-    config, notifications = worker.config, worker.notifications
-    revisions = [revision, change.revision, config.revision(), config.entry("a/b").revision]
-    revisions += [config.history("a/b")[0].revision, config.diff(0)[0].after.revision]
-    applied = []
-    with closing(config.apply("a/", lambda values, revision: applied.append(revision))):
-        eventually(lambda: applied)
-    positions = [position, notifications.last(), notifications.list()[-1].position]
+def test_a_request_id_from_before_a_join_is_refused(hosts):
+    jobs = Jobs(hosts.worker(1))
     with once("put"):
-        Jobs(worker).put("once")
+        jobs.put("once")
     join(hosts)
-    assert (config.entry("a/b").revision, worker.greylist.settings_revision()) == (revision, settings)
-
-    for old in revisions:
-        for call in (
-            partial(config.set, "a/b", "lost update", expect_revision=old),
-            partial(config.delete, "a/b", expect_revision=old),
-            partial(config.transact, [["a/b", "revision", old]], [["delete", "a/b"]]),
-            partial(worker.greylist.configure, {"delay": 62}, expect_revision=settings),
-        ):
-            with pytest.raises(RevisionMismatch):
-                call()
-    calls = [partial(call, revision) for call in (config.at, config.diff, config.rollback)]
-    calls += [partial(notifications.acknowledge, old) for old in positions]
-    calls += [partial(call, "pager", position) for call in (notifications.advance, notifications.seek)]
-    calls += [
-        lambda: config.at(applied[0]),
-        lambda: next(config.watch(since=revision)),
-        lambda: next(config.watch(since=change.position)),
-        lambda: next(notifications.subscribe(since=position)),
-        lambda: next(Notes(worker).table.watch(since=row.number)),
-    ]
-    for call in calls:
-        with pytest.raises(FellBehind, match="another cluster"):
-            call()
     for _ in range(2):
         with pytest.raises(OutcomeUnknown, match="before this host joined"), once("put"):
-            Jobs(worker).put("once")
-
-    assert config.get("a/b") == "mx0"
-    assert config.set("a/b", "new", expect_revision=config.entry("a/b").revision)
+            jobs.put("once")
 
 
 @pytest.mark.slow
@@ -151,7 +101,9 @@ def test_what_has_come_along_stays_valid(hosts, step):
     workers = [hosts.worker(0), hosts.worker(1)]
     with once("put"):
         Jobs(workers[1]).put("job")
-    ids = [Jobs(each).put(each.name) for each in workers]
+    for each in workers:
+        Jobs(each).put(each.name)
+    ids = [Jobs(each).take(600).id for each in workers]
     revision = workers[1].config.set("a/b", 1)
     former = workers[1].cluster_id
     if step == "leave":
@@ -172,28 +124,27 @@ def test_what_has_come_along_stays_valid(hosts, step):
 
 
 @pytest.mark.slow
-def test_numbers_stay_valid_on_another_member_and_after_a_restart():
+def test_deliveries_stay_valid_on_another_member_and_after_a_restart():
     with Cluster(2, Jobs, replay=False) as cluster:
         worker = cluster.worker(0)
-        ids = [Jobs(worker).put("job") for _ in range(3)]
-        revision = worker.config.set("a/b", 1)
-        assert cluster[0].config.at(revision)["a/b"].value == 1
+        for _ in range(3):
+            Jobs(worker).put("job")
+        ids = [Jobs(worker).take(600).id for _ in range(3)]
         assert Jobs(cluster[1]).acknowledge(ids[0])
         assert Jobs(cluster.worker(1)).acknowledge(ids[1])
         cluster.stop(0)
         cluster.start(0)
         assert Jobs(worker).acknowledge(ids[2])
-        assert worker.config.set("a/b", 2, expect_revision=revision)
 
 
-def test_each_call_that_takes_a_revision_or_a_position_declares_that():
-    names = {"revision", "expect_revision", "conditions", "position"}
-    tables = (config_calls, file_calls, greylist_calls, machine_calls, notification_calls)
-    taking = [
-        call
-        for table in tables
-        for call in table.CALLS
-        if call.api and ".pages." not in call.name and names & signature_of(call.api).parameters.keys()
-    ]
-    assert taking
-    assert [call.name for call in taking if not call.numbers] == []
+def test_msgspec_encodes_revisions_positions_and_the_ids_of_items():
+    with Cluster(1, Jobs, replay=False) as cluster:
+        worker = cluster.worker(0)
+        jobs = Jobs(worker)
+        numbers = [worker.config.set("a/b", 1), worker.notifications.publish("info", "text")]
+        numbers += [jobs.schedule("dead", max_attempts=1), worker.config.entry("a/b").position]
+        jobs.fail(jobs.take().id, 1)
+        records = [*worker.config.history("a/b"), *worker.notifications.list(), *jobs.dead_letters()]
+
+    assert json.loads(msgspec.json.encode(numbers)) == numbers
+    assert len(json.loads(msgspec.json.encode(records))) == 3

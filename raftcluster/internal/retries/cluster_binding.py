@@ -5,7 +5,7 @@ gives the cluster a new id. A position in a stream, a lease's token or a registe
 something else. Code that remembers such a thing keeps a `ClusterBinding` with it, and makes the calls that rely on it
 under that binding. They are never sent to a node of another cluster, and raise `FellBehind` instead.
 
-`cluster_numbers` does the same for the numbers that a program keeps.
+`cluster_numbers` does the same for the id of a delivery.
 
 A node in this process never changes its cluster, so its calls ignore bindings.
 """

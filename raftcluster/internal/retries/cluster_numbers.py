@@ -1,8 +1,11 @@
-"""Keeps a number that a program has got from one cluster from being used in another.
+"""Keeps the id of a delivery from one cluster from being used in another.
 
-Every cluster counts its revisions, positions and queued items from 1, so the same number names something else in the
-next one. A client therefore hands such numbers out as `ClusterNumber`, which remembers its cluster, and the connection
-sends a call that has one among its arguments only where it is valid.
+Every cluster counts the items of a queue from 1, so the same id names another item in the next one. A worker therefore
+hands out a delivery's id as a `ClusterNumber`, which remembers its cluster, and the connection sends a call that has
+one among its arguments only where it is valid.
+
+Revisions, positions and other ids stay plain. Programs pass them on to serializers, and msgspec and PyYAML refuse a
+subclass of `int`.
 
 `cluster_binding` does the same for what the library itself remembers.
 """
@@ -12,7 +15,7 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any, Final
 
-from raftcluster.internal.retries.issuers import MARKED, Issuer, with_issuer
+from raftcluster.internal.retries.issuers import ClusterNumber
 
 LEFT_CLUSTER: Final = "left_cluster"
 """Key in a node's info: the id of the cluster that it has left with its data, and whose numbering it continues."""
@@ -23,7 +26,7 @@ current_numbers: Final[ContextVar[CallNumbers | None]] = ContextVar("raftcluster
 
 
 class CallNumbers:
-    """The numbers that one call passes to a source, and gets from it."""
+    """The numbers that one call passes to a queue, and gets from it."""
 
     __slots__ = ("cluster_id", "origins", "source")
 
@@ -36,11 +39,11 @@ class CallNumbers:
         self.add(arguments)
 
     def add(self, arguments: Iterable[object], depth: int = 2) -> None:
-        """Note the numbers among `arguments`, and in lists of lists such as the conditions of a transaction."""
+        """Note the numbers among `arguments`, and in their lists, which a subclass's command may take."""
         for each in arguments:
-            if isinstance(each, MARKED):
-                if each.issuer.source == self.source:
-                    self.origins.add(each.issuer.cluster_id)
+            if isinstance(each, ClusterNumber):
+                if each.source == self.source:
+                    self.origins.add(each.cluster_id)
             elif depth and isinstance(each, list | tuple):
                 self.add(each, depth - 1)
 
@@ -49,23 +52,12 @@ class CallNumbers:
         return current_numbers.set(self)
 
     def mark(self, number: int) -> int:
-        """Mark a number of the result. 0 stays plain, because it means "none yet" in every cluster."""
-        if self.cluster_id is None or number == 0:
+        """Return a number of the result as a `ClusterNumber`."""
+        if self.cluster_id is None:
             return number
-        marked: int = with_issuer(number, Issuer(self.cluster_id, self.source))
+        marked = ClusterNumber(number)
+        marked.cluster_id, marked.source = self.cluster_id, self.source
         return marked
-
-    def mark_result(self, value: Any, field: str) -> Any:
-        """Mark a result that is a number, or else the `field` of the records in it, which are still dicts."""
-        if type(value) is int:
-            return self.mark(value)
-        if type(value) is list:
-            return [self.mark_result(each, field) for each in value]
-        if type(value) is not dict:
-            return value
-        if field in value:
-            return {**value, field: self.mark_result(value[field], field)}
-        return {name: self.mark_result(each, field) if type(each) is dict else each for name, each in value.items()}
 
 
 class Lineage:

@@ -87,7 +87,7 @@ class SharedFiles:
             return {}
         return {"files-unusable": " ".join(self._writer.errors)}
 
-    @offered(right="change", numbers="revision")
+    @offered(right="change")
     @draws_one_id
     def put(
         self,
@@ -155,7 +155,7 @@ class SharedFiles:
         revision = self._config.set(key, packed, reason=reason, author=author, expect_revision=expect_revision)
         return FileChange(revision, True)
 
-    @offered(right="change", numbers="revision")
+    @offered(right="change")
     def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersion:
         """Return a stored version of a file.
 
@@ -189,7 +189,7 @@ class SharedFiles:
         """
         return with_text(name, self.get(name, node=node, revision=revision)._asdict())
 
-    @offered(right="change", numbers="revision")
+    @offered(right="change")
     @draws_one_id
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:
         """Stop sharing a file. The hosts keep their copies, since Postfix defers mail when a table is missing.
@@ -212,7 +212,7 @@ class SharedFiles:
             raise _no_file(name, f" of {node}" if node else " of all hosts")
         return self._config.delete(key, node=node, reason=reason, author=author)
 
-    @offered(right="change", numbers="revision")
+    @offered(right="change")
     def log(self, name: str = "", *, limit: int = 100) -> list[FileRow]:
         """Return the latest changes, newest first.
 
@@ -228,7 +228,7 @@ class SharedFiles:
         ]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 
-    @offered(right="change", numbers="revision")
+    @offered(right="change")
     @draws_one_id
     def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRow]:
         """Restore files as they were at a revision, together with the hosts' own versions, in one transaction.
@@ -260,7 +260,7 @@ class SharedFiles:
         """Return the revision that an earlier attempt of this call created inside `once`, or else 0."""
         return self._config.transact([], []) if is_repetition(self._host) else 0
 
-    @offered(right="change", waits="wait", numbers="revision")  # On the socket, `deadline` is named `wait`.
+    @offered(right="change", waits="wait")  # On the socket, `deadline` is named `wait`.
     def results(
         self, name: str, revision: int, *, node: str | None = None, deadline: float = FILES_WAIT_SECONDS
     ) -> list[HostResult]:
@@ -310,7 +310,7 @@ class SharedFiles:
             for each in self._overview()["members"]
         ]
 
-    @offered(right="change", numbers="revision")
+    @offered(right="change")
     def stored(self) -> list[FileRow]:
         """Return the current version of each file: first those of the cluster, and then those of single hosts."""
         return [_row(entry) for key in self._keys() if (entry := self._config.entry(key))]
