@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 import raftcluster
-from raftcluster import Node, OutcomeUnknown, Rejected, Worker, WorkerServer
+from raftcluster import Node, OutcomeUnknown, Rejected, RevisionMismatch, Worker, WorkerServer
 from raftcluster.mail.greylist.lists.remote import RemoteFileStore
 from raftcluster.objects import Dict, FellBehind
 from raftcluster.server.call_server import CallServer
@@ -136,6 +136,28 @@ def test_release_does_not_end_the_lease_that_has_the_same_token_in_the_next_clus
         assert new.token == old.token
         old.release()
         assert not host.node.lease("scan", seconds=3_000).acquire()
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        (lambda worker: worker.config.set("a", "lost update", expect_revision=1), RevisionMismatch),
+        (lambda worker: worker.config.transact([("a", "revision", 1)], [("delete", "a")]), RevisionMismatch),
+        (lambda worker: worker.config.rollback(1), FellBehind),
+        (lambda worker: worker.notifications.acknowledge(1), FellBehind),
+    ],
+    ids=["set", "transact", "rollback", "acknowledge"],
+)
+def test_change_does_not_take_its_number_into_the_next_cluster(host, worker, change, error):
+    assert worker.config.set("a", "old") == worker.notifications.publish("info", "old") == 1
+    host.change("init")
+    assert host.node.config.set("a", "new") == host.node.notifications.publish("info", "new") == 1
+    with ThreadPoolExecutor() as threads:
+        waiting = threads.submit(change, worker)
+        host.serve()
+        with pytest.raises(error, match="another cluster"):
+            waiting.result()
+    assert worker.config.set("a", "read again", expect_revision=worker.config.entry("a").revision)
 
 
 def test_consumer_does_not_store_its_position_in_the_next_cluster(host, worker):

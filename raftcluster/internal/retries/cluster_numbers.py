@@ -1,11 +1,11 @@
-"""Keeps the id of a delivery from one cluster from being used in another.
+"""Keeps a number from one cluster from being used in another.
 
 Every cluster counts the items of a queue from 1, so the same id names another item in the next one. A worker therefore
 hands out a delivery's id as a `ClusterNumber`, which remembers its cluster, and the connection sends a call that has
 one among its arguments only where it is valid.
 
 Revisions, positions and other ids stay plain. Programs pass them on to serializers, and msgspec and PyYAML refuse a
-subclass of `int`.
+subclass of `int`. A revision or a position is taken to be from the cluster in which its call has begun.
 
 `cluster_binding` does the same for what the library itself remembers.
 """
@@ -23,6 +23,22 @@ MERGED_CLUSTER: Final = "merged_cluster"
 """Key in a node's info: the id of the cluster whose work and records it has brought into its present one."""
 
 current_numbers: Final[ContextVar[CallNumbers | None]] = ContextVar("raftcluster.call_numbers", default=None)
+
+
+def is_conditional(arguments: object) -> bool:
+    """Return True if a call with these arguments compares a revision. 0 means "not set" in every cluster."""
+    match arguments:
+        case {"expect_revision": revision}:
+            return bool(revision)
+        case {"conditions": [*conditions]}:
+            return any(isinstance(each, list | tuple) and "revision" in each[1:2] and each[-1] for each in conditions)
+    return False
+
+
+def has_plain_number(arguments: object) -> bool:
+    """Return True if a call with these arguments names a revision or a position."""
+    is_named = isinstance(arguments, dict) and (arguments.get("revision") or arguments.get("position"))
+    return bool(is_named) or is_conditional(arguments)
 
 
 class CallNumbers:
