@@ -1,7 +1,8 @@
 """A product that makes every call that a worker offers. Each use names its calls, and their rule in the model.
 
 A use gets a product and a name that no other use gets. If it keeps something that a call has returned, such as an id,
-it is a generator. It yields before it passes that on, and may then be resumed in another cluster.
+it is a generator. It yields before it passes that on, and may then be resumed in another cluster. A revision or a
+position is a plain number, so the product keeps the cluster's id with it, as the manual says.
 """
 
 import threading
@@ -247,18 +248,22 @@ use(Rule.CHANGES, "notifications.publish", weight=4)(publish)
 @use(Rule.NAMES, "notifications.acknowledge", weight=3)
 def acknowledge_a_notification(p: Product, name: str) -> Iterator[None]:
     """The author names the notification, so the end of the walk sees whether the right one was acknowledged."""
+    cluster = p.cluster()
     position = publish(p, name)
     yield
     p.model.begin_removal("notification", name)  # It no longer waits for anyone, so a join need not bring it along.
-    p.notifications.acknowledge(position, author=name)
+    if p.is_in(cluster):
+        p.notifications.acknowledge(position, author=name)
 
 
 @use(Rule.NAMES, "notifications.advance", "notifications.seek", "notifications.cursor", "notifications.forget")
 def store_a_position(p: Product, name: str) -> Iterator[None]:
+    cluster = p.cluster()
     position = publish(p, name)
     yield
-    cluster = p.cluster()
     for move in (p.notifications.advance, p.notifications.seek):
+        if not p.is_in(cluster):
+            break
         move(name, position)
         if stored := p.notifications.cursor(name):
             texts = {each.position: each.text for each in p.notifications.list(acknowledged=True)}
@@ -269,9 +274,10 @@ def store_a_position(p: Product, name: str) -> Iterator[None]:
 
 @use(Rule.NAMES, "notifications.follow")
 def subscribe(p: Product, name: str) -> Iterator[None]:
+    cluster = p.cluster()
     since = p.notifications.last()
     yield
-    with p.notifications.subscribe(since=since) as stream:
+    with p.notifications.subscribe(since=since if p.is_in(cluster) else 0) as stream:
         publish(p, name)
         first(stream)
 
@@ -290,13 +296,14 @@ def change_a_setting(p: Product, name: str) -> None:
 @use(Rule.NAMES, "config.at", "config.diff", "config.rollback", weight=2)
 def roll_back(p: Product, name: str) -> Iterator[None]:
     key = f"walk/{name}"
+    cluster = p.cluster()
     revision = p.config.set(key, "old")
     yield
-    cluster = p.cluster()
     p.config.set(key, "new")
     p.config.at(revision, key)
     p.config.diff(revision, prefix=key)
-    p.config.rollback(revision, key)
+    if p.is_in(cluster):
+        p.config.rollback(revision, key)
     is_kept = p.config.get(key, consistency="linearizable") is not None
     p.model.expect(is_kept or not p.is_in(cluster), f"a revision of another cluster has deleted {key}")
 
@@ -310,9 +317,10 @@ def delete_a_setting(p: Product, name: str) -> Iterator[None]:
 
 @use(Rule.NAMES, "config.revision", "config.watch")
 def watch_a_setting(p: Product, name: str) -> Iterator[None]:
+    cluster = p.cluster()
     since = p.config.revision()
     yield
-    with p.config.watch("walk/watched", since) as changes:
+    with p.config.watch("walk/watched", since if p.is_in(cluster) else p.config.revision()) as changes:
         p.config.set("walk/watched", name)
         first(changes)
 
