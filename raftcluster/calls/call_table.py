@@ -56,6 +56,7 @@ from raftcluster.internal.annotations import signature_of
 from raftcluster.internal.offers import OfferOptions, offer_of
 from raftcluster.internal.plain_arguments import are_scalars, plain_argument
 from raftcluster.internal.records import Decoder, decoder
+from raftcluster.internal.retries.cluster_numbers import plain_numbers
 from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, to_async
 from raftcluster.internal.waiting.call_threads import in_thread
@@ -178,6 +179,7 @@ class CallTable:
         prepare = fields.get("prepare")
         check = fields.get("check")
         has_default = offer_of(api).get("has_default")
+        is_change = is_drawing(api)
         by_name = _binder(api)
         if default := (inspect.unwrap(api).__kwdefaults__ or {}).get("consistency"):
             by_name = _with_consistency(by_name, default)  # The client needs it to recognize a local read.
@@ -191,21 +193,25 @@ class CallTable:
 
         def method(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
+            began_in = _client(self).last_cluster_id if is_change else None  # `prepare` may wait through a join.
             if prepare is not None:
                 given = prepare(self, given)
             if has_default and "default" in given:
                 result = _client(self).call(name, **{**given, "default": _NOT_SET})
                 return given["default"] if _is_not_set(result) else finish(result)
-            return finish(_client(self).request(name, given, None))
+            with plain_numbers(given, began_in):
+                return finish(_client(self).request(name, given, None))
 
         async def amethod(self: Any, /, *arguments: P.args, **more: P.kwargs) -> Value:
             given = by_name(arguments, more)
+            began_in = _client(self).last_cluster_id if is_change else None  # `prepare` may wait through a join.
             if prepare is not None:
                 given = await in_thread(prepare, self, given) if self._prepares_slowly(name) else prepare(self, given)
             if has_default and "default" in given:
                 result = await _client(self).acall(name, **{**given, "default": _NOT_SET})
                 return given["default"] if _is_not_set(result) else finish(result)
-            return finish(await _client(self).arequest(name, given, None))
+            with plain_numbers(given, began_in):
+                return finish(await _client(self).arequest(name, given, None))
 
         return _like(api, method), _like(api, amethod)
 

@@ -50,6 +50,12 @@ class LastingClient(StreamClient):
         """This client itself."""
         return self
 
+    @property
+    def last_cluster_id(self) -> str | None:
+        """The id of the cluster in which this client has last seen its node, or None if it has not connected yet."""
+        about = next((each.about for each in self._connections), None)
+        return None if about is None else str(about["cluster_id"])
+
     def _on_fork(self) -> None:
         was_connected = bool(self._connections)
         self._connections = []

@@ -11,7 +11,7 @@ subclass of `int`. A revision or a position is taken to be from the cluster in w
 """
 
 from collections.abc import Iterable, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -35,14 +35,17 @@ def is_conditional(arguments: object) -> bool:
     return False
 
 
-def has_plain_number(arguments: object) -> bool:
-    """Return True if a call with these arguments names a revision or a position."""
-    is_named = isinstance(arguments, dict) and (arguments.get("revision") or arguments.get("position"))
-    return bool(is_named) or is_conditional(arguments)
+def plain_numbers(arguments: Mapping[str, object], cluster_id: str | None) -> AbstractContextManager[object]:
+    """Return a context in which a call that names a revision or a position stays with the numbering of this cluster."""
+    if cluster_id is None or not (arguments.get("revision") or arguments.get("position") or is_conditional(arguments)):
+        return nullcontext()
+    numbers = CallNumbers("")
+    numbers.origins.add(cluster_id)
+    return numbers.active()
 
 
 class CallNumbers:
-    """The numbers that one call passes to a queue, and gets from it."""
+    """The numbers that one call passes to its `source`, and gets from it."""
 
     __slots__ = ("cluster_id", "origins", "source")
 
