@@ -3,6 +3,7 @@
 1. A join brings along the host's work and records, and a merge counts once. So when all hosts have come together again,
    they have each acknowledged item exactly once, unless the product has removed it.
 2. A name from one cluster means nothing in another. It gets an error or has no effect, unless its item has come along.
+   With a revision or a position, the product compares the cluster's id before the call.
 3. A call that waits through a step then works. Only a kill or a partition excuses an error.
 4. Steps that begin at once end as if one had followed the other. `clusters` has this rule.
 5. A copy that another host may also have says so. Without a confirmation, no message is therefore delivered twice.
