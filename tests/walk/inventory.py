@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from raftcluster import Client, Rejected
 from raftcluster.mail.quarantine.results import MessageSummary
+from raftcluster.mail.quarantine.rules import Claimed
 from tests.walk.application import DelayedJobs, Jobs, Reputation
 from tests.walk.model import Kind, Model
 from tests.walk.product import NOTIFICATION_PREFIX, TRIPLET_DOMAIN
@@ -37,7 +38,7 @@ def release_without_confirmation(client: Client) -> None:
     """Release each message whose release has never begun, unless the host asks first."""
     for message in _messages(client):
         if not message.delivered:
-            with suppress(Rejected):
+            with suppress(Rejected, Claimed):  # A crash during a release leaves its claim.
                 client.quarantine.release(message.id, 1, expect_claims=0)
 
 
