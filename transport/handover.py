@@ -49,8 +49,8 @@ class Handover:
         """True from the decision to stop the node until the servers of the next one answer."""
         self.is_node_ending: Callable[[], bool] = lambda: False
         """Returns True if the node is losing its cluster, and will then be restarted. Never blocks."""
-        self.is_being_removed = False
-        """True once the node has learned that its removal has begun."""
+        self.is_departing = False
+        """True once the node has learned that its removal, or the dismantling of its cluster, has begun."""
         self.survives_removal = False
         """Whether the node is restarted if it is removed from its cluster."""
         self._is_enabled = False

@@ -101,17 +101,18 @@ class Restarter:
         """Watch a node that has just been opened."""
         replication = node.replication
         applier = replication.replica.applier
-        self.handover.is_being_removed = False
+        self.handover.is_departing = False
         self._removals = removals = RemovalWatch(replication.runtime, node.mesh)
 
         def on_members_changed(index: int) -> None:
-            self.handover.is_being_removed |= ClusterTables(applier.tables("cluster")).removing() == node.api.id
+            is_being_removed = ClusterTables(applier.tables("cluster")).removing() == node.api.id
+            self.handover.is_departing |= is_being_removed or applier.is_dismantled
             if self.directory.can_close_port:
                 removals.on_apply()
                 self.keep_port_open()  # A removal may have taken long, and its host may not know of it yet.
 
         def is_ending() -> bool:
-            is_removed = self.handover.is_being_removed or isinstance(node.api.failure, Removed)
+            is_removed = self.handover.is_departing or isinstance(node.api.failure, Removed)
             is_leaving = applier.is_dismantled or node.is_leaving()
             has_other_seed = hash_seed.is_outdated(replication.seed.record)
             return is_leaving or has_other_seed or (is_removed and self.handover.survives_removal)

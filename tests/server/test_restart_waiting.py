@@ -213,10 +213,11 @@ def test_first_call_of_a_worker_waits_for_a_service_of_3_0_that_starts_over(tmp_
 
 
 def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_node(monkeypatch):
-    may_go_on = threading.Event()
+    is_marking, may_go_on = threading.Event(), threading.Event()
     mark = DestructionRecorder.mark
 
     def late_mark(*arguments, **options):
+        is_marking.set()
         may_go_on.wait()
         mark(*arguments, **options)
 
@@ -226,8 +227,12 @@ def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_n
         try:
             cluster.client(0).destroy("test", keep_data=True)
             assert cluster.client(0).cluster.state() == "leaving"
-            changed = pool.submit(worker.config.set, "a/b", 1)  # It is sent again with the id that was refused.
+            assert is_marking.wait(60)
+            begun = cluster.client(0).status()["workers"].get("calls")
+            changed = pool.submit(worker.config.set, "a/b", 1)
             eventually(lambda: worker._client.connection().postponed_until)
+            # Once the other members have left, the node could not learn the outcome of a change that it has begun.
+            assert cluster.client(0).status()["workers"].get("calls") == begun
             verdicts = [worker.greylist.check(**MAIL, deadline=20) for _ in range(2)]
             assert [(each.reason, each.degraded) for each in verdicts] == [("new", False), ("early", False)]
         finally:
