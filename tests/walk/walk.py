@@ -107,8 +107,10 @@ class Walk:
         taken.result()
 
     def two_steps_at_once(self) -> None:
+        """Take two steps at once. A join by files becomes a plain one, because it is itself a step on each host."""
         first = self._draw_step(self._clusters)
         second = self._draw_step(self._clusters, without=first.host)
+        first, second = (each._replace(kind="join") if each.kind == "import" else each for each in (first, second))
         attempts = {first: self._start(first)}
         self._delay()
         attempts[second] = self._start(second)
