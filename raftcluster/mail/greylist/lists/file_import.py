@@ -10,10 +10,10 @@ import secrets
 import shlex
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
@@ -30,9 +30,6 @@ from raftcluster.mail.greylist.lists.file_syntax import ABOUT, Entries, guess_ab
 from raftcluster.mail.greylist.lists.file_tables import LIST_FILE_PARTS, FilePart, check_name
 from raftcluster.mail.greylist.lists.machine import CHANGE_ENTRIES
 
-if TYPE_CHECKING:
-    from raftcluster.mail.greylist.lists.api import ListsBackend
-
 LIST_FILE_LINES: Final = 4 * limits.LIST_FILES_ENTRIES
 """Maximum number of lines in a list file, including comments and blank lines."""
 LIST_PART_BYTES: Final = 192 * KIB
@@ -40,6 +37,20 @@ LIST_PART_BYTES: Final = 192 * KIB
 
 A part may exceed this size by its last entry.
 """
+
+
+class FileStore(Protocol):
+    """The steps by which an imported file is downloaded and replaced. `ListsBackend` describes them."""
+
+    def version_of(self, name: str) -> str: ...
+    @property
+    def part(self) -> Callable[[str, int], Value]: ...
+    @property
+    def put_part(self) -> Callable[[str, int, Value], None]: ...
+    @property
+    def put_file(self) -> Callable[..., int]: ...
+
+
 Lists = Any
 """Type of the `self` of `load` and `drop`: `GreylistLists` or its proxy, whose `_backend` is a `ListsBackend`."""
 
@@ -166,7 +177,7 @@ def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
     return replace(self._backend, name, previous, before, {}, author, reason)
 
 
-def download(store: "ListsBackend", name: str) -> tuple[str, Entries]:
+def download(store: FileStore, name: str) -> tuple[str, Entries]:
     """Return the version and the entries of an imported file. Both are empty if there is no such file."""
     version = store.version_of(name)
     entries: Entries = {}
@@ -182,7 +193,7 @@ def download(store: "ListsBackend", name: str) -> tuple[str, Entries]:
 
 
 def replace(
-    store: "ListsBackend", name: str, previous: str, before: Entries, after: Entries, author: str, reason: str
+    store: FileStore, name: str, previous: str, before: Entries, after: Entries, author: str, reason: str
 ) -> int:
     """Replace version `previous` of an imported file with the entries `after`. Return the lists' new revision."""
     differences = zip(("removed", "added"), _difference(before, after), strict=True)
