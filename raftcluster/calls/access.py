@@ -33,7 +33,9 @@ def choose_socket(control: str) -> str:
 
     A path whose file name is not `CONTROL` is returned unchanged.
     """
-    return next((each for each in sockets_beside(control) if os.access(each, os.W_OK, effective_ids=True)), control)
+    if len(paths := sockets_beside(control)) == 1:  # It may be an abstract address, which `os.access` refuses.
+        return control
+    return next((each for each in paths if os.access(each, os.W_OK, effective_ids=True)), control)
 
 
 def sockets_beside(control: str) -> list[str]:
