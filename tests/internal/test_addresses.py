@@ -62,7 +62,8 @@ READERS: dict[str, Reader] = {
 
 # A roster refuses a wildcard, and turns a mapped address into one of IPv4.
 hosts = st.ip_addresses().filter(lambda each: not each.is_unspecified and not getattr(each, "ipv4_mapped", None))
-ports = st.integers(1, 65_535)
+# `setup` refuses the port of SSH, which an operator may mistake for the one to give.
+ports = st.integers(1, 65_535).filter(lambda each: each != 22)
 
 
 @pytest.mark.slow

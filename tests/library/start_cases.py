@@ -26,7 +26,7 @@ NEEDS_NOTHING = _paths("""
     greylist: exemptions
     greylist.correspondents: submit
     maillog: flush read status write
-    members: features list log preferred
+    members: features list log outdated preferred
     tokens: list
 """)
 """Calls about the host itself, which include its view of the membership."""
