@@ -299,7 +299,8 @@ def test_service_stops_during_the_copy_and_is_a_member_at_its_next_start(tmp_pat
     serve = snapshots.serve
 
     def never_end(store, stream, *arguments, **options):
-        stream.send({"index": (anchor := store.anchor())[0], "anchor": anchor[1]})
+        index, anchor = eventually(store.anchor, what="the member's first checkpoint")
+        stream.send({"index": index, "anchor": anchor})
         has_begun.set()
         while not has_stopped.wait(0.1):
             stream.send(b"more")
