@@ -62,6 +62,7 @@ def upgrade(first: Machine, version: str, options: str = "", *typed: str) -> Non
     wait_for(first, "{each['product'] for each in client.status()['members']}", str({f"gateway/{version}"}))
 
 
+@pytest.mark.nightly
 def test_host_is_added_upgraded_and_removed_with_a_password_and_sudo(tmp_path: Path) -> None:
     with bare(tmp_path, 2, 0, systemd=2) as site:
         first = install_first_host(site)

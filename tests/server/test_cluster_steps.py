@@ -182,6 +182,7 @@ def test_leaving_without_the_cluster_needs_a_confirmation(obstacle):
         cluster.client(0).members.remove("mx2")
 
 
+@pytest.mark.nightly
 def test_host_with_the_only_copy_of_held_mail_leaves_only_with_a_confirmation(monkeypatch):
     with Cluster(2, standalone=True, quarantine=True) as cluster:
         form(cluster, 1)
@@ -373,6 +374,7 @@ def test_dismantling_names_each_host_that_keeps_more_than_its_share(monkeypatch,
             assert cautions == {messages[2]: ""}
 
 
+@pytest.mark.nightly
 def test_others_keep_the_share_of_a_member_that_is_lost_between_its_claims_and_its_report(monkeypatch):
     claim_share = MessageDivision.claim_share
     has_claimed, is_lost = threading.Event(), threading.Event()

@@ -100,6 +100,7 @@ def test_large_type_can_be_widened_during_an_upgrade(cluster):
     assert cluster.worker(0).config.register("zones", zones(1_301), version=2) == 2
 
 
+@pytest.mark.nightly
 def test_host_that_has_missed_the_dismantling_is_standalone_once_it_has_started():
     with Cluster(3, standalone=True, name="shop", mail=False) as cluster:
         first = cluster.client(0)
