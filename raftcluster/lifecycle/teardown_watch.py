@@ -167,8 +167,8 @@ def undivided_error(names: Sequence[str], event_id: str) -> Incomplete:
         "the cluster has ended, but these hosts were not reached in time, and may have held mail and jobs that "
         f"another host has too: {', '.join(names)}",
         subject=event_id,
-        remedy="start their nodes, which then go on alone and ask before they release such mail; only if one still "
-        f"waits for its cluster, run {this_host_command(None)} --keep-data there",
+        remedy="start their nodes, which then go on alone and, from release 4.0 on, ask before they release such mail; "
+        f"only if one still waits for its cluster, run {this_host_command(None)} --keep-data there",
     )
 
 

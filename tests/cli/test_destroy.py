@@ -342,8 +342,11 @@ def test_destroy_names_a_host_that_it_has_not_reached(
         done = run(cluster.path(0), "destroy", "--every-node", "--confirm", "test", "--json", *options)
         assert done.returncode == raftcluster.Incomplete.exit_code
         assert json.loads(done.stdout)["missing"] == ["mx1"]
-        assert ("another host has too: mx1" if options else "data and keys: mx1") in done.stderr
-        assert "run raftcluster destroy --this-host --keep-data" in done.stderr
+        if options:
+            assert "another host has too: mx1 (start their nodes" in done.stderr
+            assert "waits for its cluster, run raftcluster destroy --this-host --keep-data there" in done.stderr
+        else:
+            assert "data and keys: mx1 (on each of them, run raftcluster destroy --this-host --keep-data" in done.stderr
 
         left = run(cluster.path(1), "destroy", "--this-host", "--keep-data", "--confirm", "test")
         assert (left.returncode, "as a separate cluster" in left.stderr) == (0, True)
