@@ -34,7 +34,7 @@ class Merger(Background):
         self._root = root
         self._mergings = {each.name: each for each in mergings if isinstance(each, Merging)}
         self._began = time.monotonic()
-        self._obstacle = ""
+        self._logged_reason = ""
         super().__init__(thread, is_needed=bool(unmerged_parts(root, self._mergings)))
 
     def wait_if_brief(self) -> None:
@@ -57,9 +57,9 @@ class Merger(Background):
         log.info("the data of this host's former cluster is merged: %s", ", ".join(self._mergings))
         return None
 
-    def _postpone(self, name: str, obstacle: str) -> float:
+    def _postpone(self, name: str, reason: str) -> float:
         waited = time.monotonic() - self._began
-        if waited > MERGE_SECONDS and obstacle != self._obstacle:
-            self._obstacle = obstacle
-            log.warning("the data that this host has brought for %s waits to be merged: %s", name, obstacle)
+        if waited > MERGE_SECONDS and reason != self._logged_reason:
+            self._logged_reason = reason
+            log.warning("the data that this host has brought for %s waits to be merged: %s", name, reason)
         return min(max(RETRY_SECONDS, waited / 20), LONGEST_RETRY_SECONDS)

@@ -144,14 +144,14 @@ def test_calls_wait_through_a_join_and_a_restart(site: SshSite) -> None:
             joining = pool.submit(there.cluster.join, here.cluster.invite(there.name))
             while not joining.done():
                 there.status()
-                time.sleep(0.05)
+                time.sleep(0.05)  # This only paces the calls.
             joining.result()
             assert there.cluster_id == here.cluster_id
             there.cluster.leave()
 
             host.run(STOP)
             waiting = [pool.submit(there.cluster.state), pool.submit(there.config.get, "a", 7)]
-            time.sleep(5.5)  # Longer than the deadline of a read.
+            time.sleep(5.5)  # The fault under test: an outage that is longer than the deadline of a read.
             assert [each.result() for each in waiting if each.done()] == []
             host.run(START)
             assert [each.result() for each in waiting] == ["standalone", 7]
@@ -171,7 +171,7 @@ def test_client_gives_up_on_a_missing_node_and_then_stops_logging_in(site: SshSi
             error = raised(there.status)
             assert (type(error), error.subject) == (raftcluster.NotRunning, f"mx1.test:{DIRECTORY}"), error
             for _ in range(20):
-                time.sleep(0.1)
+                time.sleep(0.1)  # No event marks that a login does not happen.
                 assert sessions() == []
             host.run(START)
             assert there.status()["name"] == "mx1.test"
@@ -191,7 +191,7 @@ def test_calls_wait_for_a_host_that_refuses_logins_for_a_while(site: SshSite) ->
             subprocess.run(["nft", "table ip down { chain out {" + rules + "}; }"], check=True)
             assert isinstance(raised(there.cluster.state), raftcluster.OutcomeUnknown)
             waiting = pool.submit(there.cluster.state)
-            time.sleep(3)
+            time.sleep(3)  # The outage is the fault under test.
             subprocess.run(["nft", "delete table ip down"], check=True)
             assert waiting.result() == "standalone"
         """,

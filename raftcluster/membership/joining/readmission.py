@@ -3,8 +3,8 @@
 The node fetches the public chain from each peer in turn, unauthenticated, and verifies it from the last link that it
 knows. It then connects using that chain's root and requests a certificate, proving that it holds the keys that the
 cluster knows it by. If a generation already has a certificate for one of those keys, the node receives that
-certificate. Otherwise a new generation that includes the node is started. The node also asks a stranger that has
-dialed it, because the members that it knows may all have been removed. The chain proves whether that host is a member.
+certificate. Otherwise a new generation that includes the node is started. The node also asks an unknown host that
+has dialed it, because the members that it knows may all have been removed. The chain proves whether that is a member.
 
 The node requires two proofs before it accepts that it was removed. First, a peer with a certificate from the chain's
 root reports the removal. Second, the newest manifest does not name the node as a voter, or the node's own tables show
