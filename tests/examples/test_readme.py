@@ -1,4 +1,4 @@
-"""The README's program and commands embed a node, change the members and destroy the cluster, as the README says."""
+"""The README's program and commands do what the README says."""
 
 import os
 import subprocess
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.acceptance.manual import Section
+from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import free_ports
 
@@ -16,6 +17,7 @@ pytestmark = pytest.mark.slow
 
 EMBED = Section("README.md", "Embed it")
 MEMBERS = Section("README.md", "Add, remove and destroy")
+ENGINE = Section("README.md", "The engine")
 SECONDS = 60
 
 
@@ -58,3 +60,11 @@ def test_readme_embeds_a_node_changes_the_members_and_destroys_the_cluster(tmp_p
 
     assert not Path("mx1").exists()
     assert not Path("mx2").exists()
+
+
+def test_readme_shows_acknowledged_writes_lost_without_the_guards():
+    arguments = ENGINE.command("./run test").removeprefix("./run test").split()
+    command = [sys.executable, "-m", "pytest", *arguments]  # `./run test` would also install packages.
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS)
+    assert done.returncode == 0, done.stdout
+    assert [line for line in done.stdout.splitlines() if "guards:" in line] == ENGINE.block("without guards:")

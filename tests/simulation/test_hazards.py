@@ -157,7 +157,13 @@ def test_delayed_ack_does_not_truncate_acknowledged_entries(
     cluster.crash("n1")
     cluster.elect("n2", ["n3"])
     cluster.run_rounds(["n2", "n3"])
-    assert_only_on_stock(engine, bool(lost_commands(cluster, "n2", commands)))
+    lost = lost_commands(cluster, "n2", commands)
+    acknowledged = [command for command in commands if cluster.acknowledged.get(command)]
+    guards = "without" if engine == "stock" else "with"
+    print(
+        f"\n{guards} guards: {len(acknowledged)} writes acknowledged, {len(lost)} of them lost"
+    )  # The README quotes it.
+    assert_only_on_stock(engine, bool(lost))
 
 
 def test_ack_from_an_old_term_does_not_count_toward_commit(
