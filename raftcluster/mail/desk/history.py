@@ -2,6 +2,10 @@
 
 The grouping is that of the report (`maillog.waits`). Greylist records add only what a missing log would hide: that a
 mail is waiting, or that it has passed.
+
+The log has no message id, so a second mail with the same envelope within 48 hours can look like a retry. And if a bot
+in an automatically allowed network forges a waiting sender, the mail counts as passed here, although the real one still
+waits. Its retry passes as usual.
 """
 
 from bisect import bisect_right

@@ -8,6 +8,9 @@ through the site. The modules that end in `_lines` or `_check` each have the rul
 `shared_tables` and `moving_in`. `syntax` finds typos, and `port_clashes` finds other uses of the node's port.
 `edits` turns changes into commands. Nothing here writes to Postfix's files.
 
+The package cannot see a rule in a database, in a file larger than 1 MiB, or in a file that its user cannot read. Nor
+can it always tell whether Postfix was reloaded since its files changed.
+
 These terms have a fixed meaning in the package:
 
 * A *setting* is a parameter of main.cf, or a service's override of one in master.cf, written as `smtp/inet/NAME`.

@@ -71,6 +71,14 @@ def load(
 ) -> dict[str, Value]:
     """Import a postgrey or sqlgrey list, a list of networks, a Postfix table or a sheet, as one change on all nodes.
 
+    If several columns of a sheet have patterns, the one with the title `pattern` is taken, or else one with a title
+    such as `IP` or `Domain`. Failing that, the import takes the one with the most patterns, and warns. A column
+    `comment`, `note`, `remark`, `description` or `reason` has comments, and a column `netmask` or `prefix` completes
+    the address.
+
+    Even with `effect`, a line is skipped if it has an unknown word where an action belongs: in a column `action` whose
+    cells differ, or in a Postfix table, where it is a restriction class.
+
     Args:
         path: The file to read.
         about: What the patterns are matched against: `client`, `sender` or `recipient`. By default this is inferred
