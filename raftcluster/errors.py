@@ -5,9 +5,12 @@
 * `Refusal`: It was not applied, because of the environment, such as a directory, a port, a certificate or a disk.
 * `OutcomeUnknown`: It may have been applied. Retry with the same request id, or read the state to find out.
 * `InProgress`: It was applied, and the cluster is still carrying it out.
+* `Incomplete`: It was applied in part. The message says what remains.
 
 No error belongs to two of these classes, and what a class says holds for all its subclasses. An error's `subject` names
 what it is about, and its `remedy` suggests a fix.
+
+A `reason` or a `comment` that is too long or is not valid text causes no error. It is shortened or escaped.
 """
 
 from typing import Any
@@ -30,7 +33,8 @@ class RaftclusterError(Exception):
         """Create an error. The arguments become attributes of the same names.
 
         Args:
-            message: What happened, without a command line or a local path.
+            message: What happened, without a command line or a local path. Only an error about the content of an
+                imported file names that file.
             subject: The name of what the error is about, such as a key, a node or a path.
             remedy: The next step. `str(error)` shows it in parentheses after the message.
         """

@@ -13,6 +13,10 @@ class Standalone:
     empty, and returns to it with the data when the host is removed or its cluster is dismantled. `Client.cluster` has
     the steps in between. If the host was a member and its directory is empty, the service refuses to start.
 
+    A host that is alone closes its port once no invitation is open. If a former member was down when it was removed,
+    the port stays open for 30 days, so that it can learn of that. After a dismantling, that time is 90 days.
+    `Client.cluster.leave` with `confirm` closes the port at once.
+
     The addresses and `firewall` apply at every start, and `node` at every start at which the host is alone. `cluster`,
     `mail` and `realm` cannot be changed, so the service refuses other values than it has created its cluster with.
 

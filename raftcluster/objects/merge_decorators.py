@@ -24,8 +24,13 @@ def merges[**P, R](
     If each cluster numbers its rows itself, the command takes only the key and the value, stores the row under a key
     that was never used, and returns that key. It then runs only for the rows that this cluster has never had.
 
+    To find the earlier value, the cluster keeps the values that each row had when hosts left and joined, including
+    fields that you drop later. A row is merged with all of them in one command of at most 256 KiB. If the command fails
+    for a row, the host raises an alarm and keeps retrying, and its rows wait on its disk.
+
     Args:
-        table: The table whose rows come along.
+        table: The table whose rows come along. In a subclass of `Dict`, `Set` or `Counter`, write it as in
+            `@merges(Counter.table)`.
         *dependents: Other tables that the command keeps up to date, such as an index. A join does not report them as
             replaced.
     """

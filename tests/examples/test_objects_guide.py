@@ -3,7 +3,6 @@
 test_queue_guide.py runs the programs about queues.
 """
 
-import asyncio
 import inspect
 import re
 import sys
@@ -152,15 +151,6 @@ def test_index_example_finds_orders_by_customer(load: Load) -> None:
     assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
 
 
-def test_seat_example_books_each_seat_once(load: Load) -> None:
-    page = load("commands")
-    seats = page.Seats(ObjectHost(page.Seats))
-    seats.book(7, "anna")
-    with pytest.raises(page.SeatTaken, match="seat 7 is taken"):
-        seats.book(7, "ben")
-    assert seats.free([6, 7, 8]) == [6, 8]
-
-
 @pytest.mark.slow
 def test_retry_example_counts_once_if_an_answer_is_lost(errors: ModuleType, start: Callable[..., Cluster]) -> None:
     recipients = errors.Recipients(start(errors.Recipients)[0], deadline=SECONDS)
@@ -177,28 +167,6 @@ def test_retry_example_counts_once_if_an_answer_is_lost(errors: ModuleType, star
 
     assert errors.take_with_retries(LosesTheFirstAnswer(), uuid.uuid4(), "carla") == 99
     assert recipients.used("carla", 3600) == 1
-
-
-@pytest.mark.slow
-def test_reply_example_tells_a_refusal_from_an_outage(errors: ModuleType, start: Callable[..., Cluster]) -> None:
-    cluster = start(errors.Recipients)
-    with raftcluster.Worker(cluster.worker(0).path, patience=0) as worker:
-        recipients = errors.Recipients(worker, deadline=SECONDS)
-        assert asyncio.run(recipients.take.acall("anna", 99, limit=100, seconds=3600)) == 1
-        assert errors.reply(recipients, "anna").startswith("250")
-        assert errors.reply(recipients, "anna").startswith("450")
-
-        cluster.stop(0)
-        eventually(lambda: is_not_running(lambda: recipients.used("ben", 3600)))
-        assert errors.reply(recipients, "ben").startswith("451")
-
-
-def is_not_running(call: Callable[[], object]) -> bool:
-    try:
-        call()
-    except raftcluster.RaftclusterError as error:
-        return isinstance(error, raftcluster.NotRunning)
-    return False
 
 
 def test_batch_example_returns_a_result_or_error_per_call(

@@ -3,6 +3,8 @@
 A process has one queue, which keeps records in order. The queue's thread runs while a node is open, and otherwise
 only while records are waiting, because a worker's process may fork at any time.
 
+A queued record keeps its context variables, but not `threading.local` values.
+
 Adding a record takes no lock: signal handlers and destructors log too, and may interrupt a thread anywhere.
 """
 

@@ -84,12 +84,23 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
 
     For a day, a retry on any node or worker gets the same results and errors. It must make the same changes in the same
     order, so they must not depend on a read, the time or chance. Another change raises `Rejected` (`id-reused`).
+    The author, the reason, conditions and timeouts of built-in calls may differ.
 
-    Only a call that was told to try again later runs again, unless the block has caught that error and gone on to
-    another change.
+    Only a call that was told to try again later runs again. That is the meaning of `Unavailable`, `RateExceeded`,
+    `QueueFull`, a `Refusal` other than `machine-failed`, and a `Queue.get` that found nothing. Even such a call does
+    not run again if the block has caught its error and gone on to another change. The block notices only errors that
+    are raised in it, and not those that a callback gets. Between two changes, it remembers the latest 1,000 of them,
+    so split a job that may catch more into several blocks.
 
-    The block covers the tasks and threads that inherit its context, until it ends. The manual's page on errors lists
-    the calls that it does not cover.
+    The block covers the tasks and threads that inherit its context, until it ends. A thread of a pool does not inherit
+    it, so submit `contextvars.copy_context().run` there. The block does not cover these calls:
+
+    * Leases, invitations, `members.set_role` and `quarantine.release` check at each attempt whether they may go ahead.
+    * `greylist.check` recognizes a retry by `instance`, `quarantine.hold` by the message, and `quarantine.capture` by
+      `id`.
+    * `config.register`, `config.unregister` and `members.enable_feature` change nothing when they are repeated.
+    * Local keys, backups and the mail log change only this host.
+    * A subscription stores its position at moments that depend on timing.
 
     Args:
         ident: A string, a UUID or 16 bytes that identify this piece of work forever. Never reuse it for other work.

@@ -27,7 +27,11 @@ RETRY_SECONDS: Final = 0.2
 
 @known_by_code
 class FellBehind(Rejected):
-    """Items that the reader has not seen yet are no longer retained, or belong to a former cluster of the node."""
+    """Items that the reader has not seen yet are no longer retained, or belong to a former cluster of the node.
+
+    A worker's change that names a revision or a position, and is still waiting when its host joins a cluster, raises
+    this error too. If the revision is a condition, it raises `RevisionMismatch`.
+    """
 
     code = "fell-behind"
 
