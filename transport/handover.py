@@ -50,7 +50,7 @@ class Handover:
         self.is_node_ending: Callable[[], bool] = lambda: False
         """Returns True if the node is losing its cluster, and will then be restarted. Never blocks."""
         self.is_departing = False
-        """True once the node has learned that its removal, or the dismantling of its cluster, has begun."""
+        """True while new changes should wait for the next node, as during its removal or a dismantling."""
         self.survives_removal = False
         """Whether the node is restarted if it is removed from its cluster."""
         self._is_enabled = False

@@ -147,8 +147,8 @@ class ClusterSteps:
     def _restart_to_join(self, join: Callable[[], object], *, by_files: bool = False) -> joining.Joined:
         """Call `join` while the node still decides mail, by its own table. Restart it only for the exchange."""
         path = self._directory.path
-        self._restarter.handover.begin_restart()
         try:
+            self._restarter.suspend("this host is joining a cluster")
             with keeping_data.while_running(self._node.save_for_join):
                 join()
             self._directory.copy_tables(self._restarter.wait_until)

@@ -44,6 +44,7 @@ class NodeRunner(NamedTuple):
     handover: Handover
     node: Callable[[], NodeBackend]
     start_node: Callable[[], None]
+    wait_for_calls: Callable[[], None]
     stop_node: Callable[[], None]
     needs_new_process: Callable[[], bool]
     end_wait: Callable[[], None]
@@ -105,8 +106,8 @@ class Restarter:
         self._removals = removals = RemovalWatch(replication.runtime, node.mesh)
 
         def on_members_changed(index: int) -> None:
-            is_being_removed = ClusterTables(applier.tables("cluster")).removing() == node.api.id
-            self.handover.is_departing |= is_being_removed or applier.is_dismantled
+            if ClusterTables(applier.tables("cluster")).removing() == node.api.id or applier.is_dismantled:
+                self.handover.is_departing = True
             if self.directory.can_close_port:
                 removals.on_apply()
                 self.keep_port_open()  # A removal may have taken long, and its host may not know of it yet.
@@ -147,6 +148,20 @@ class Restarter:
                 return False
             time.sleep(_POLL_SECONDS)
         return True
+
+    def suspend(self, reason: str) -> None:
+        """Have the node refuse all changes until `restart`, which must follow.
+
+        The running calls get a moment to finish, because some make several changes. A release that is stopped between
+        its claim and its outcome could not record that the message was delivered.
+        """
+        self.handover.begin_restart()
+        self.handover.is_departing = True
+        try:
+            self._service.wait_for_calls()
+            self.node.replication.replica.suspend(reason)
+        finally:
+            self.handover.is_departing = False  # The calls of an extension may be reads, which the node can answer.
 
     def restart[T](self, change: Callable[[], T]) -> T:
         """Stop the node, call `change`, and start the node again. Return the result of `change`, or raise its error."""

@@ -184,7 +184,13 @@ class Service(CoreService[Node]):
             return
         self._handover = Handover(self._predecessor)
         runner = NodeRunner(
-            self._handover, lambda: self._backend, self._start_node, self._stop_node, self._needs_new_process, self.stop
+            handover=self._handover,
+            node=lambda: self._backend,
+            start_node=self._start_node,
+            wait_for_calls=self._wait_for_calls,
+            stop_node=self._stop_node,
+            needs_new_process=self._needs_new_process,
+            end_wait=self.stop,
         )
         self._restarter = Restarter(runner, self._directory)
         self._steps = ClusterSteps(self._restarter)

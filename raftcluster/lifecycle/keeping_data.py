@@ -295,8 +295,7 @@ def save_running(
     backup: Callable[[], Iterator[bytes]],
     progress: Progress,
 ) -> None:
-    """Take step 1 on a running node, which refuses changes from now on, and must be restarted."""
-    runtime.replica.suspend("this host is joining a cluster")
+    """Take step 1 on a running node that has been suspended, and so refuses changes until it is restarted."""
     runtime.propose("cluster", ["mark"])  # This waits for the commands that are under way.
     view = runtime.query("cluster", ClusterView.read)
     _check_alone(directory.path, directory.read_node(), view.live().values())

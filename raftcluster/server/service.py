@@ -187,6 +187,10 @@ class CoreService[NodeT: CoreNode](Stoppable):
         """Return True if the node can only go on in a process with another hash seed."""
         return hash_seed.is_outdated(hash_seed.read(self._path))
 
+    def _wait_for_calls(self) -> None:
+        for server in self._call_servers:
+            server.wait_for_calls()
+
     def _stop_node(self) -> None:
         """Stop the servers and close the node, if it runs."""
         self._is_serving = False

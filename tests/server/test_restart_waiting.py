@@ -23,10 +23,12 @@ from raftcluster.lifecycle import keeping_data
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.server import call_server
 from raftcluster.testing import Cluster
 from tests.library.set_orders import Orders
 from tests.server.policy_request import REQUEST
 from tests.support.helpers import eventually, free_ports
+from tests.support.smtp_server import SmtpServer
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -276,6 +278,43 @@ def test_joining_host_decides_checks_during_its_backup_its_admission_and_its_cop
         changed.result()
         eventually(lambda: cluster[0].greylist.stats()["records"] == 2)
         assert (len(calls), cluster[0].config.get("a/b", consistency="linearizable")) == (1, 1)
+
+
+def test_join_lets_a_running_release_record_its_outcome(tmp_path, monkeypatch):
+    monkeypatch.setattr(call_server, "DRAIN_SECONDS", 60)
+    has_arrived, may_answer = threading.Event(), threading.Event()
+    envelope = Envelope("anna@example.net")
+    envelope.rcpt("ben@example.org")
+    standalone = Standalone(cluster="own", node="mx1", listen=("127.0.0.1", *free_ports(1)), realm="standalone")
+    with (
+        SmtpServer() as smtp,
+        Cluster(1, replay=False, quarantine=True) as cluster,
+        Service(tmp_path, standalone=standalone, nameservers="none", quarantine=True, release=f"127.0.0.1:{smtp.port}"),
+        Worker(tmp_path) as worker,
+        Client(tmp_path) as client,
+        ThreadPoolExecutor(3) as pool,
+    ):
+
+        def change_until_postponed():
+            while not may_answer.wait(0.01):
+                worker.config.set("a/b", 1)
+
+        smtp.before["."] = lambda: has_arrived.set() or may_answer.wait()
+        message = worker.quarantine.hold(envelope, b"Subject: a\r\n\r\n")
+        try:
+            released = pool.submit(worker.quarantine.release, message, 1)
+            assert has_arrived.wait(60)
+            joined = pool.submit(client.cluster.join, cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
+            changed = pool.submit(change_until_postponed)
+            eventually(lambda: worker._client.connection().postponed_until)
+        finally:
+            may_answer.set()
+        assert released.result().state == "delivered"
+        joined.result()
+        changed.result()
+        eventually(lambda: cluster[0].quarantine.list().messages)
+        assert [each.state for each in cluster[0].quarantine.show(message).recipients] == ["delivered"]
+        assert len(smtp.taken) == 1
 
 
 def test_host_joins_although_the_copy_before_its_restart_fails(monkeypatch):
