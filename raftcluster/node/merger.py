@@ -26,15 +26,16 @@ log = get_queued_logger("raftcluster.node")
 class Merger(Background):
     """A thread that passes each unmerged part of some kinds of data to its `Merging`, and ends after the last one.
 
-    It waits until the cluster can take the part. Any other failure raises the alarm of a failed thread, and is retried
-    too.
+    It waits until the cluster can take the part, and the node reports a long wait as the alarm `unmerged`. Any other
+    failure raises the alarm of a failed thread, and is retried too.
     """
 
     def __init__(self, root: Path, mergings: Iterable[object], thread: str = "merger") -> None:
         self._root = root
         self._mergings = {each.name: each for each in mergings if isinstance(each, Merging)}
         self._began = time.monotonic()
-        self._logged_reason = ""
+        self.delay = ""
+        """Says what waits and why, once the merge has been postponed for longer than `MERGE_SECONDS`."""
         super().__init__(thread, is_needed=bool(unmerged_parts(root, self._mergings)))
 
     def wait_if_brief(self) -> None:
@@ -54,12 +55,12 @@ class Merger(Background):
             failpoints.reach("merge.part")
             remove_part(part)
             self._began = time.monotonic()
+            self.delay = ""
         log.info("the data of this host's former cluster is merged: %s", ", ".join(self._mergings))
         return None
 
     def _postpone(self, name: str, reason: str) -> float:
         waited = time.monotonic() - self._began
-        if waited > MERGE_SECONDS and reason != self._logged_reason:
-            self._logged_reason = reason
-            log.warning("the data that this host has brought for %s waits to be merged: %s", name, reason)
+        if waited > MERGE_SECONDS:
+            self.delay = f"the data that this host has brought for {name} waits to be merged: {reason}"
         return min(max(RETRY_SECONDS, waited / 20), LONGEST_RETRY_SECONDS)

@@ -211,7 +211,8 @@ def test_clones_of_one_image_each_bring_their_work(tmp_path, cluster, host):
             assert_has_work(cluster, ["mx2", "mx3"], 2)
 
 
-def test_work_waits_for_the_upgrade_of_the_cluster_and_mail_does_not(tmp_path, host):
+def test_work_waits_for_the_upgrade_of_the_cluster_and_mail_does_not(tmp_path, host, monkeypatch):
+    monkeypatch.setattr("raftcluster.node.merger.MERGE_SECONDS", 0.0)
     with start(host) as node:
         work(node, "job", 10)
         held = hold(node, message("held"))
@@ -224,9 +225,11 @@ def test_work_waits_for_the_upgrade_of_the_cluster_and_mail_does_not(tmp_path, h
         eventually(file_of(old, held).exists)
         assert STRICT_GUARANTEES not in enabled_features(old)
         assert (len(Jobs(old)), texts(old)) == (0, [])
+        eventually(lambda: "unmerged" in node.status()["alarms"])
     with node, start(tmp_path / "mx1") as upgraded:
         wait_for_merge(host)
         assert_has_work(upgraded, ["job"], 10)
+        eventually(lambda: "unmerged" not in node.status()["alarms"])
 
 
 def test_row_that_the_class_refuses_waits_and_holds_up_nothing_else(cluster, host):

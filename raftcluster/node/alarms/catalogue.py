@@ -417,6 +417,15 @@ _DISKS_AND_DATA: Final = (
         ends="with the next complete backup, or when the schedule is turned off",
     ),
     AlarmKind(
+        "unmerged",
+        meaning="""
+            Data that this host has [brought along](../cluster/members.md#what-each-step-does-with-the-data) in a join,
+            such as queued jobs, has not reached the cluster yet. It waits in the folder `merge/`.
+            """,
+        remedy="Upgrade the other members, or restore the quorum, as the text says. Do not clear this host before.",
+        short_remedy="do not clear this host before it is merged",
+    ),
+    AlarmKind(
         "diverged",
         is_shared=True,
         is_advised=True,
