@@ -11,8 +11,28 @@ permissions:
 
 jobs:
   nightly:
+    # Each part has a machine to itself, because some tests measure time. A part is never repeated automatically.
+    name: ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - library
+          - simulation
+          - fuzz
+          - versions
+          - browser
+          - e2e
+          - releases
+          - links
+          - mail-hosts
+          - setups
+          - containers
+          - chaos
+          - acceptance
+          - soak
     runs-on: ubuntu-latest
-    timeout-minutes: 300
+    timeout-minutes: 120
     container: # ci.yml explains the container and the first steps.
       image: debian:12
       # The test machines are overlay mounts, whose files cannot lie on the container's own overlay.
@@ -31,4 +51,4 @@ jobs:
             micromamba create --yes --quiet --prefix /opt/python$version --channel conda-forge python=$version
             ln -s /opt/python$version/bin/python$version /usr/local/bin/
           done
-      - run: ./run nightly
+      - run: ./run nightly ${{ matrix.part }}
