@@ -20,9 +20,6 @@ JUDGED_ELSEWHERE = {
     Piece(
         QUARANTINE, "options = no_address_mappings"
     ): "test_quarantine_lines.py::test_mail_released_to_an_alias_is_delivered_despite_a_content_filter",
-    Piece(
-        "docs/cluster/upgrade.md", "grep policy_context"
-    ): "mail_hosts/test_sites.py::test_check_detects_a_greylisting_bypass_left_by_old_upgrade_instructions",
     Piece(CONTAINERS, "inet:127.0.0.1:10041"): "containers/test_compose.py::test_upgrade_from_the_last_release",
     Piece(CONTAINERS, "inet:node3"): "containers/test_compose.py::test_upgrade_from_the_last_release",
     Piece(

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from tests.e2e.mail_hosts.sites import recipes
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.mx_pair import GREYLISTED, MxPair
-from tests.e2e.mail_hosts.sites.pieces import Piece, pieces_in
+from tests.e2e.mail_hosts.sites.pieces import pieces_in
 from tests.e2e.mail_hosts.sites.recipes import PRINTED, RECIPIENTS, set_lines
 from tests.e2e.mail_hosts.sites.site import ABROAD, ANN, CLIENTS, SiteSettings, smtpd
 from tests.released.releases import RELEASES, extract
@@ -113,7 +113,7 @@ class UpgradeTrial:
         return [each.recipient for each in mx_pair.take_arrivals(subject)]
 
 
-# The upgrade steps of docs/cluster/upgrade.md, newest first
+# The upgrade steps in the manual of 3.0, to which docs/cluster/upgrade.md refers, newest first
 
 
 def restore_barrier(trial: UpgradeTrial) -> None:
@@ -132,8 +132,7 @@ def repair_after_0_6(trial: UpgradeTrial) -> None:
 
 
 def drop_barrier(trial: UpgradeTrial) -> None:
-    command = Piece("docs/cluster/upgrade.md", "grep policy_context").text.removeprefix("mx1# ")
-    script = f"export MAIL_CONFIG=$PWD\n{command}"
+    script = "export MAIL_CONFIG=$PWD; (postconf -n; postconf -P) | grep policy_context"
     if not subprocess.run(["sh", "-c", script], cwd=trial.mx_pair.primary.directory, capture_output=True).stdout:
         drop_barrier_as_0_6_said(trial)
 
