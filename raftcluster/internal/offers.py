@@ -28,6 +28,17 @@ def offered[F: Callable[..., Any]](**offer: Unpack[OfferOptions]) -> Callable[[F
     """Return a decorator that offers a method to other processes.
 
     Only root and the node's user may call it, unless `right` admits a group, or `workers` the worker socket's users.
+
+    Some operations need more than this mark:
+
+    * If an argument or the result is no plain value or record, add a `Conversion` to the proxy in the feature's
+      `remote`. `calls.call_table` explains it.
+    * Name a method of `Node` itself in `node.node_calls.NodeCalls`.
+    * Add a method of `Config` to `server.key_rights.RestrictedConfig`, which guards the library's own keys.
+    * If a method works only in the node's process, leave out the mark, and override it with `NodeOnly()` in the proxy.
+    * Quote an annotation that only type checkers import, or that a method such as `list` hides, because
+      `inspect.signature` evaluates it.
+    * If the method needs a module that clients do not load yet, list it in the `__lazy_modules__` of the `api`.
     """
 
     def decorate(method: F) -> F:

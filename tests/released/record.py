@@ -3,6 +3,16 @@
 The release is installed from the history, and runs the recorders of this checkout. Its surface replaces that of the
 previous release. Of the other files, only those that it has changed are kept, and those of earlier releases serve for
 the rest. Files that exist are not made again.
+
+The change that adds something to the product also adds it to its recorder:
+
+    stored data                                  `stored.py`, `stored_service.py`, `object_logs.py` or `member.py`
+    a command                                    `scenarios.py`, both applied and rejected
+    a documented module, or a web route          `surface.py`, or `service_surface.py`
+    a documented program that keeps data         `programs/keeping_data.py`, with `new_after`
+    an upgrade step that an old example needs    `_UPGRADE_STEPS` of `programs/own_tests.py`
+
+The tests that read the archives also get those of older releases, so guard a new expectation with `releases.since`.
 """
 
 import json

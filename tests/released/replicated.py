@@ -9,6 +9,10 @@
 The recorded logs vouch for the code that they execute. The inventory finds changes in the rest. Branches follow the
 code when it moves, so they are kept only once, in `branches.json`.
 
+When you move code of `apply`, keep its new module within `MODULES`, and run this module with `--branches`. Only the
+functions' names and the wording of their lines may then differ in `branches.json`. A constant may move, too. If you
+rename it, say so in `RENAMED`. `NEVER_STORED` lists the constants that may go.
+
     python -m tests.released.replicated --compare
     python -m tests.released.replicated --branches       after code was moved, and nothing is decided differently
     python -m tests.released.replicated --release FILE   as `record` runs it under a release

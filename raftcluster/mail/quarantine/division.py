@@ -10,7 +10,8 @@ at which the others start to check that they have its files.
 
 A host drops a message only if its own log proves that another host has it, or if it has no file to release. So a host
 that was down keeps all that it has. What it keeps without proof that it is its own share is marked as `SHARED`, so
-at most one copy of a message can be released without a confirmation.
+at most one copy of a message can be released without a confirmation. In a dismantling, a member writes a checkpoint
+between its claims and its report, so it knows its share even after a crash.
 """
 
 __lazy_modules__ = [

@@ -11,6 +11,9 @@
     `renewal_reason`           makes the leader start a generation, which also invalidates the member's certificate
                                (see `reconciliation.decisions`)
 
+Removals take turns. A removal's turn begins with the pause in which the member hands over its held mail, or else with
+`leaving`.
+
 If the other members are too few to endorse that generation without the member, `removed` starts the generation
 immediately. The member endorses it, and is removed when the generation enters the `switch` phase (see
 `trust.generations`). The member's links stay up until then, because commits may need them. Of two voters, the one that
