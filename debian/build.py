@@ -3,6 +3,8 @@
 The package holds the wheelhouse, from which `postinst` unpacks Python and makes the virtual environment without a
 network. The build fills the installation's paths into the maintainer scripts beside this file. The package also holds a
 man page for each command, and the manual as Markdown.
+
+TIME is that of the build, or `SOURCE_DATE_EPOCH`. `DEBFULLNAME` and `DEBEMAIL` name the package's maintainer.
 """
 
 import gzip
