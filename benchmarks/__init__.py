@@ -1,6 +1,6 @@
 """The benchmarks, grouped by what they measure. README.md in this folder lists them.
 
-Their mail is made up, so their nodes ask only a name server on loopback: see tests/support/name_server.py.
+Their mail is made up, so their nodes ask only a name server on loopback: see support/name_server.py.
 """
 
 import os

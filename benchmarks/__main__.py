@@ -1,6 +1,6 @@
 """Measures greylist writes on three local nodes, in about a minute, and needs only the installed library.
 
-It compares single checks, concurrent checks and lists, both on a node and from a worker process.
+It compares single checks, concurrent checks and lists of varied mail, both from a worker process and on a node.
 """
 
 import argparse
@@ -13,7 +13,7 @@ from typing import Final
 from benchmarks import prerequisites
 from benchmarks.support.paths import ROOT
 
-SECONDS: Final = 7.0
+SECONDS: Final = 6.0
 
 
 def _seconds(text: str) -> float:

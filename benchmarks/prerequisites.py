@@ -18,7 +18,7 @@ from benchmarks.support.paths import ROOT
 EXIT_CODE: Final = 3
 """`./run` has the same code for something that is not installed."""
 SBIN: Final = ("/usr/sbin", "/sbin")
-"""Debian has dnsmasq and postgrey there. Anybody may run them, but an ordinary user's PATH lacks these folders."""
+"""Debian has postgrey there. Anybody may run it, but an ordinary user's PATH lacks these folders."""
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ import msgspec
 
 import raftcluster
 from benchmarks.calls.application import APP, MACHINES, OBJECTS
-from examples.greylist_writes import free_address
+from benchmarks.support.creation import free_address
 from raftcluster import Client, Envelope, Mail, Service, ServiceProcess
 from raftcluster.errors import Unavailable
 from tests.library.generated_calls import is_closed_to_workers

@@ -4,6 +4,7 @@ As a script, it reads the arguments of `create` as a JSON object from its standa
 """
 
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -14,6 +15,12 @@ import raftcluster
 from raftcluster import StateMachine
 
 CREATE_SECONDS: Final = 60.0
+
+
+def free_address() -> str:
+    """Return a loopback address with an unused port."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 def create(

@@ -1,7 +1,8 @@
-"""Percentiles of the latencies that the load clients report."""
+"""Percentiles of the latencies that the load clients report, and the spread of rounds."""
 
 import math
-from collections.abc import Mapping
+import statistics
+from collections.abc import Mapping, Sequence
 
 
 def quantile(microseconds: Mapping[float, int], share: float) -> float:
@@ -12,3 +13,9 @@ def quantile(microseconds: Mapping[float, int], share: float) -> float:
         if left <= 0:
             return latency / 1000
     return math.inf
+
+
+def spread(values: Sequence[float]) -> str:
+    """Return the median, and the range if there are several values."""
+    median = f"{statistics.median(values):.2f}"
+    return median if len(values) == 1 else f"{median} ({min(values):.2f}-{max(values):.2f})"

@@ -1,9 +1,10 @@
 """The table of a run, in Markdown, for the terminal and for publication."""
 
 import statistics
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Final
 
+from benchmarks.support.latency import spread
 from benchmarks.support.load import Sample
 from benchmarks.support.results import Results, Row
 from benchmarks.throughput import cases
@@ -34,12 +35,6 @@ def progress(name: str, figure: str, sample: Sample) -> str:
         f"{(sample.written_bytes or 0) * each / 1e9:.2f} kB written "
         f"{dict(sample.errors) or ''} {sample.warning}"
     ).rstrip()
-
-
-def spread(values: Sequence[float]) -> str:
-    """Return the median, and the range if there are several values."""
-    median = f"{statistics.median(values):.2f}"
-    return median if len(values) == 1 else f"{median} ({min(values):.2f}-{max(values):.2f})"
 
 
 def rounded(value: float) -> str:

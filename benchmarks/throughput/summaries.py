@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from benchmarks.support.latency import spread
 from benchmarks.support.results import Results, Row
 from benchmarks.throughput import report
 from benchmarks.throughput.cases import CURVE, SLOW_CURVE, SYNC_DELAY_MS, Ratio
@@ -78,5 +79,5 @@ def failover(results: Results) -> str:
     """Return a sentence about the pause after the leader's end."""
     row = results.rows["failover"]
     failed = f" **{row.errors} checks failed.**" if row.errors else ""
-    pause = report.spread(row.values("pause_seconds"))
+    pause = spread(row.values("pause_seconds"))
     return f"When the leader's process was killed under load, checks paused for {pause} seconds.{failed}"

@@ -19,7 +19,6 @@ SETPRIV: Final = Need("setpriv", "util-linux")
 """Every server is started through it."""
 COMPILER: Final = (Need("gcc", "gcc"), Need("/usr/include/endian.h", "libc6-dev"))
 GO: Final = Need("go", "golang-go")
-DNSMASQ: Final = Need("dnsmasq", "dnsmasq-base")
 POSTGREY: Final = Need("postgrey", "postgrey")
 REDIS: Final = (Need("redis-server", "redis-server"), Need("redis-cli", "redis-tools"))
 STORE_CLIENT: Final = (
@@ -36,10 +35,10 @@ HASHICORP: Final = (
 )
 
 _OF_PEERS: Final[Mapping[type, tuple[Prerequisite, ...]]] = {
-    ours.Served: (DNSMASQ, GO),
-    ours.MovedServed: (DNSMASQ, GO, POSTGREY),
-    ours.MovedEmbedded: (DNSMASQ, POSTGREY),
-    Workers: (DNSMASQ,),
+    ours.Served: (GO,),
+    ours.MovedServed: (GO, POSTGREY),
+    ours.MovedEmbedded: (POSTGREY,),
+    Workers: (),
     Postgrey: (POSTGREY, GO),
     Hashicorp: HASHICORP,
     Redis: (*REDIS, *STORE_CLIENT),
@@ -49,8 +48,6 @@ _OF_PEERS: Final[Mapping[type, tuple[Prerequisite, ...]]] = {
     Etcd: ETCD,
 }
 """A peer without an entry has that of its nearest base class."""
-_OF_ARGUMENTS: Final[Mapping[str, tuple[Prerequisite, ...]]] = {"defaults": (DNSMASQ,), "sync_delay_ms": COMPILER}
-"""A peer also needs these if that argument is true."""
 
 
 def _unwrap(layout: Layout) -> tuple[type, Mapping[str, Any]]:
@@ -65,7 +62,8 @@ def prerequisites_of(case: Case) -> Iterator[Prerequisite]:
     yield SETPRIV
     for peer, arguments in map(_unwrap, case.layouts):
         yield from next((_OF_PEERS[base] for base in peer.__mro__ if base in _OF_PEERS), ())
-        yield from (each for name, needs in _OF_ARGUMENTS.items() if arguments.get(name) for each in needs)
+        if arguments.get("sync_delay_ms"):
+            yield from COMPILER
 
 
 def is_ours(case: Case) -> bool:

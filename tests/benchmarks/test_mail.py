@@ -1,12 +1,18 @@
 """The benchmark's mail stays half new and half returning, however often its origins have been used."""
 
 from pathlib import Path
+from subprocess import PIPE, Popen
 
+import dns.message
+import dns.query
+import dns.rcode
 import pytest
 
-from benchmarks.support import go, mail
+from benchmarks.support import go, mail, name_server
+from benchmarks.support.paths import ROOT
 from raftcluster.mail.greylist.envelope.addresses import service_of
 from raftcluster.mail.greylist.machine.rules import normal_sender
+from tests.support.helpers import NEVER_SECONDS
 
 SEED = 1
 
@@ -33,6 +39,20 @@ def test_generated_mail_does_not_depend_on_batch_size(origins: Path) -> None:
     assert mails == mail.Stream(origins, "word").take(1000)
     assert all(mails[position] in mails[:position:2] for position in range(1, 1000, 2))
     assert len(set(mails[1::2])) > 200
+
+
+@pytest.mark.slow
+def test_name_server_has_the_records_of_the_mail_and_no_others() -> None:
+    with Popen(name_server.COMMAND, cwd=ROOT, stdin=PIPE, stdout=PIPE, text=True) as server:
+        host, port = server.stdout.readline().split(":")
+
+        def ask(name: str) -> dns.message.Message:
+            return dns.query.udp(dns.message.make_query(name, "TXT", use_edns=0), host, NEVER_SECONDS, int(port))
+
+        for name, text in list(mail.txt_records())[:4]:
+            assert [str(each) for each in ask(name.upper()).answer] == [f'{name.upper()}. 3600 IN TXT "{text}"']
+        assert ask("example.net").rcode() == dns.rcode.NXDOMAIN
+        assert server.communicate()[0] == "4\n"
 
 
 def test_go_and_python_benchmarks_use_the_same_greylist_delay() -> None:

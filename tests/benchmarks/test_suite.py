@@ -74,11 +74,11 @@ def test_failed_round_gives_exit_code_1(run, monkeypatch, capsys):
     ("name", "expected"),
     [
         ("many", ""),
-        ("many-defaults", "dnsmasq"),
-        ("base-serve", "dnsmasq go"),
-        ("serve-11m", "dnsmasq go"),
-        ("check-moved", "dnsmasq postgrey"),
-        ("worker-check", "dnsmasq"),
+        ("many-defaults", ""),
+        ("base-serve", "go"),
+        ("serve-11m", "go"),
+        ("check-moved", "postgrey"),
+        ("worker-check", ""),
         ("postgrey-moved", "go postgrey"),
         ("redis-py-get", "redis redis-cli redis-server"),
     ],
@@ -97,15 +97,15 @@ def test_missing_programs_are_named_before_anything_is_measured(run, monkeypatch
     monkeypatch.setattr(prerequisites, "SBIN", ())
     with pytest.raises(SystemExit, match="3"):
         run("many", "serve")
-    assert "install --no-install-recommends dnsmasq-base golang-go util-linux\n" in capsys.readouterr().err
+    assert "install --no-install-recommends golang-go util-linux\n" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []
 
 
 def test_programs_are_also_found_in_sbin(monkeypatch, tmp_path):
-    (tmp_path / "dnsmasq").touch(0o755)
+    (tmp_path / "postgrey").touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
     monkeypatch.setattr(prerequisites, "SBIN", (str(tmp_path),))
-    dnsmasq = Need("dnsmasq", "dnsmasq-base")
-    assert not dnsmasq.is_present()
+    postgrey = Need("postgrey", "postgrey")
+    assert not postgrey.is_present()
     prerequisites.search_sbin()
-    assert dnsmasq.is_present()
+    assert postgrey.is_present()

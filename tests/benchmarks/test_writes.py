@@ -9,6 +9,7 @@ import sys
 from collections import Counter
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -17,6 +18,7 @@ import raftcluster
 from benchmarks import writes
 from benchmarks.__main__ import build_parser
 from benchmarks.support.paths import ROOT
+from raftcluster import Verdict
 from tests.support.helpers import NEVER_SECONDS, eventually
 
 ABSENT = ("psutil", "pytest", "trustme", "hypothesis", "rich", "tests")
@@ -24,10 +26,9 @@ ABSENT = ("psutil", "pytest", "trustme", "hypothesis", "rich", "tests")
 
 @pytest.fixture
 def download(tmp_path):
-    """A folder with the benchmarks and the example, in which the libraries of the tests cannot be imported."""
+    """A folder with the benchmarks, in which the libraries of the tests cannot be imported."""
     folder = tmp_path / "download"
-    for name in ("benchmarks", "examples"):
-        shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(ROOT / "benchmarks", folder / "benchmarks", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", folder)
     (tmp_path / "sitecustomize.py").write_text(f"import sys\nsys.modules.update(dict.fromkeys({ABSENT}))\n")
     return folder
@@ -60,11 +61,14 @@ def test_table_is_measured_with_only_the_library(download, tmp_path):
     head, _, *rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in re.findall(r"(?m)^\|.*", output)]
     assert head == ["Call", "Caller", "Concurrency", "Writes/s", "Median", "p99"]
     calls = ["`check`", "`acheck`", "`check_many`"]
-    assert [row[:2] for row in rows] == [[call, caller] for caller in ("on the node", "in a worker") for call in calls]
+    assert [row[:2] for row in rows] == [[call, caller] for caller in ("in a worker", "on the node") for call in calls]
     for row in rows:
         _, median, p99 = (float(cell.removesuffix(" ms").replace(",", "")) for cell in row[3:])
         assert 0 < median <= p99
-    assert re.search(r"All [1-9][\d,]* records", output)
+    assert "3,000 sender domains, 2,000 recipients" in output
+    assert re.search(r"all [1-9][\d,]* checks", output)
+    assert re.findall(r"(`\w+`) \d+\.\d\d \(", output) == calls
+    assert re.search(r" [1-9][\d,]* lookups", output)
     assert re.search(r"Disk: .*\d ms for a sync", output)
     assert re.search(rf"C extension: \**{re.escape(raftcluster.EXTENSION_STATE)}", output)
     assert list(data.iterdir()) == []
@@ -136,10 +140,47 @@ def test_directory_in_memory_is_pointed_out():
     assert "**The directory is on tmpfs" in writes.describe_disk(Path("/dev/shm"))
 
 
+def stats(records=3, deferred=4):
+    return {"records": records, "nodes": {"mx3": {"deferred": deferred, "passed": 1}}}
+
+
 @pytest.mark.parametrize(
-    ("failed", "records", "message"),
-    [(1, [5, 5, 5], "1 of 6 checks"), (0, [5, 5, 4], "5 checks were counted"), (0, [6, 6, 6], "5 checks were counted")],
+    ("failed", "last", "message"),
+    [
+        (1, stats(), "1 of 6 checks"),
+        (0, stats(records=2), "5 checks and 2 records"),
+        (0, stats(records=4), "5 checks and 4 records"),
+        (0, stats(deferred=3), "4 checks and 3 records"),
+    ],
 )
-def test_failed_checks_and_wrong_record_counts_fail_the_run(failed, records, message):
+def test_failed_checks_and_wrong_counts_at_one_node_fail_the_run(failed, last, message):
+    writes.verify(Counter({"defer": 4, "pass": 1}), [stats()] * 3)
     with pytest.raises(writes.Failure, match=message):
-        writes.verify(Counter(written=5, failed=failed), records)
+        writes.verify(Counter({"defer": 4, "pass": 1, "failed": failed}), [stats(), stats(), last])
+
+
+def test_verdict_that_the_cluster_has_not_decided_is_no_write():
+    tally = writes.Tally(seconds=1)
+    tally.record(0, Verdict("defer", "new"), Verdict("pass", "waited"), Verdict("defer", "new", degraded=True))
+    assert (tally.rate, tally.outcomes["failed"]) == (2, 1)
+
+
+def test_making_the_mail_is_not_measured(monkeypatch):
+    """Here each mail takes a second to make, and each list a second to check. The prepared mail runs out twice."""
+    clock = SimpleNamespace(now=0)
+
+    def take(count):
+        clock.now += count
+        return [("192.0.2.7", None, "anna@example.net", "ben@example.org")] * count
+
+    def check_many(mails):
+        clock.now += 1
+        return [Verdict("defer", "new")] * len(mails)
+
+    monkeypatch.setattr(writes, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr(writes, "gc", SimpleNamespace(freeze=lambda: None))
+    monkeypatch.setattr(writes, "PREPARED_MAILS", 2 * writes.LIST_SIZE)
+    caller = SimpleNamespace(greylist=SimpleNamespace(check_many=check_many))
+    load = writes.Load(caller, SimpleNamespace(take=take), SimpleNamespace(signal=0, check=lambda: None))
+    tally = load.measure(writes.Load.in_lists, 5)
+    assert (tally.seconds, tally.rate) == (5, writes.LIST_SIZE)

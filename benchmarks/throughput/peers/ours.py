@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 import raftcluster
-from benchmarks.support import creation, go, mail, slow_syncs
+from benchmarks.support import creation, go, mail, name_server, slow_syncs
 from benchmarks.support.aged import SETTLED_CPU_SHARE, SETTLED_SECONDS, Age, try_checkpoint
 from benchmarks.support.load import Sample, Window, allocated_bytes, cpu_seconds
 from benchmarks.support.paths import ROOT
@@ -45,15 +45,9 @@ def _environment(*, extension: bool) -> dict[str, str]:
 
 
 def _start_name_server(servers: Servers) -> str:
-    """Start a dnsmasq that has only the records of the generated mail, and return its address."""
-    (port,) = free_ports(1)
-    file = servers.directory / "dnsmasq.conf"
-    lines = [f"port={port}", "listen-address=127.0.0.1", "bind-interfaces", "no-resolv", "no-hosts", "local=/#/"]
-    lines += ["local-ttl=3600", *(f'txt-record={name},"{text}"' for name, text in mail.txt_records())]
-    file.write_text("\n".join(lines) + "\n")
-    servers.name_server = Child("dnsmasq", ["dnsmasq", "--no-daemon", f"--conf-file={file}"], file.with_suffix(".log"))
-    client.wait_for_port(servers.name_server, port)
-    return f"127.0.0.1:{port}"
+    """Start a name server that has only the records of the generated mail, and return its address."""
+    servers.name_server = Child("name server", name_server.COMMAND, servers.directory / "dns.log", pipes=True)
+    return servers.name_server.line(START_SECONDS)
 
 
 def _start_relay(servers: Servers, targets: list[str], delay_ms: float) -> list[str]:
@@ -344,13 +338,11 @@ class Embedded(Nodes):
         # The nodes see this folder and nothing else of the checkout, so that each Python imports its own raftcluster.
         (self.directory / "benchmarks").symlink_to(ROOT / "benchmarks")
         self._spawn_all()
-        name_server = _start_name_server(self) if self._has_defaults else ""
+        dns = _start_name_server(self) if self._has_defaults else ""
         addresses, first = _addresses(len(self.names)), self.children[0]
         for child, listen in zip(self.children, addresses, strict=True):
             token = "" if child is first else self.ask(first, "invite", child.name)
-            self._extension = self.ask(
-                child, str(self.directory / child.name), listen, addresses[0], token, name_server
-            )
+            self._extension = self.ask(child, str(self.directory / child.name), listen, addresses[0], token, dns)
         self.wait_for_voters()
 
     def _spawn_all(self) -> None:
