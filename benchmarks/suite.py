@@ -55,7 +55,7 @@ def build_parser() -> argparse.ArgumentParser:
     add("--directory", type=Path, default=DIRECTORY, help="for the servers' data: choose a real disk")
     add("--json", type=Path, metavar="FILE", help="for the samples (default: results.json in the directory)")
     add("--from", dest="source", type=Path, metavar="FILE", help="measure nothing, and report these samples")
-    add("--write", action="store_true", help="publish the run in the README, the manual and RESULTS.md")
+    add("--write", nargs="*", choices=publication.PAGES, help="measure and rewrite these pages, or all of them")
     add("--profile", default="", metavar="COMMAND", help="runs for each server's {pid} and {name}, and ends by SIGINT")
     add = parser.add_argument_group("measurements of one part, instead").add_argument
     add("--curve", action="store_true", help="what a new key costs the disk, by the size of its table")
@@ -70,7 +70,8 @@ def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> lis
     python = baseline and (baseline / ".venv/bin/python" if baseline.is_dir() else baseline).absolute()
     if python and not python.exists():
         parser.error(f"--baseline: {python} does not exist; `./run demo` in that checkout makes it")
-    names = set(options.cases or publication.NAMES)
+    pages = options.write or publication.PAGES
+    names = set(options.cases or (name for page in pages for name in publication.NAMES.get(page, ())))
     if ALL in names:
         names = names - {ALL} | set(cases.HEADINGS)
     groups = cases.groups(python)
@@ -99,12 +100,6 @@ def _reachable(directory: Path) -> Path:
     return directory if is_open or os.geteuid() != 0 else OPEN_DIRECTORY
 
 
-def _headline(directory: Path) -> str:
-    """Run the README's command as a reader does, and return its output."""
-    command = [sys.executable, "-m", "benchmarks", "--directory", str(directory)]
-    return subprocess.check_output(command, cwd=ROOT, text=True).strip()
-
-
 def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
     file = options.json or options.directory / "results.json"
     baseline = options.baseline
@@ -123,9 +118,6 @@ def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
             results.rows.setdefault(case.name, row).samples.append(sample)
             results.save(file)
             print(f"{time.monotonic() - began:4.0f} s  {report.progress(case.name, case.figure, sample)}", flush=True)
-        if options.write:
-            results.headline = _headline(work)
-            results.save(file)
     return results
 
 
@@ -152,10 +144,16 @@ def _measure_part(options: argparse.Namespace) -> int:
     return 0
 
 
-def _publish(results: Results) -> None:
-    if objections := publication.objections(results):
-        sys.exit(f"The pages were not written: {'; '.join(objections)}.")
-    publication.write(results)
+def _publish(results: Results, pages: list[str]) -> None:
+    """Write the pages for which the run is fit, and then exit if there are others."""
+    refusals = []
+    for page in pages:
+        if objections := publication.objections(results, page):
+            refusals.append(f"{publication.PAGES[page]} was not written: {'; '.join(objections)}.")
+        else:
+            publication.write(results, page)
+    if refusals:
+        sys.exit("\n".join(refusals))
 
 
 def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
@@ -164,10 +162,15 @@ def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
     chosen = [] if options.source else _choose(parser, options)
     needed = [each for case in chosen for each in systems.prerequisites_of(case)]
     prerequisites.require(needed)
-    results = Results.load(options.source) if options.source else _compare(chosen, options)
-    print(f"\n{report.table(results)}")
-    if options.write:
-        _publish(results)
+    results = Results("", "", options.seed, "")
+    if options.source or chosen:
+        results = Results.load(options.source) if options.source else _compare(chosen, options)
+        print(f"\n{report.table(results)}")
+    pages = options.write or []
+    if publication.README in pages:
+        command = [sys.executable, "-m", "benchmarks", "--directory", str(options.directory.resolve())]
+        publication.write_headline(subprocess.check_output(command, cwd=ROOT, text=True))
+    _publish(results, [page for page in pages if page != publication.README])
     if failures := [reason for case in chosen if (reason := systems.failure(case, results.rows[case.name]))]:
         print(f"The run failed: {'; '.join(failures)}.", file=sys.stderr)
         return 1
@@ -180,6 +183,8 @@ def main() -> int:
     options = parser.parse_args()
     if options.rounds < 1 or (options.seconds is not None and options.seconds <= 0):
         parser.error("--rounds and --seconds must be positive")
+    if options.write == []:
+        options.write = [*(publication.SAMPLES if options.source else publication.PAGES)]
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     prerequisites.search_sbin()
     options.directory.mkdir(parents=True, exist_ok=True)

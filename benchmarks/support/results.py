@@ -69,8 +69,6 @@ class Results:
     baseline: str
     """The release or commit that has run the cases `base-*`."""
     rows: dict[str, Row] = field(default_factory=dict)
-    headline: str = ""
-    """What `python -m benchmarks` has printed at the end of the run, if it is to be published."""
 
     def only(self, names: Container[str]) -> Results:
         """Return the same run with only these cases."""

@@ -9,9 +9,15 @@ from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results
 from benchmarks.throughput import cases, report, summaries
 
-SAMPLES: Final = Path("benchmarks/samples.json")
-"""The file that keeps the published run."""
-PERFORMANCE_PAGE: Final = Path("docs/background/performance.md")
+README: Final = "readme"
+PAGES: Final = {
+    README: Path("README.md"),
+    "performance": Path("docs/background/performance.md"),
+    "results": Path("benchmarks/RESULTS.md"),
+}
+"""All figures of a page come from one run. The README has the output of `python -m benchmarks`."""
+SAMPLES: Final = {page: Path(f"benchmarks/samples/{page}.json") for page in PAGES if page != README}
+"""The files that keep the published runs of the other pages."""
 ROUNDS: Final = 3
 """A published run has at least this many rounds, so that one disturbed round does not move a median."""
 END: Final = "<!-- End of the measured part. -->\n"
@@ -21,50 +27,42 @@ END: Final = "<!-- End of the measured part. -->\n"
 class Section:
     """A measured part of a page."""
 
-    page: Path
+    page: str
     title: str
     names: tuple[str, ...]
-    """The cases that it shows. `render` gets only these, or the whole run if there are none."""
+    """The cases that it shows. `render` gets only these, or those of the whole page if there are none."""
     render: Callable[[Results], str]
-
-    @property
-    def begin(self) -> str:
-        """The line of the page after which the section begins. It lasts until the next `END`."""
-        return f"<!-- `./run bench --write` replaces what follows: {self.title}. -->\n"
 
     def text(self, results: Results) -> str:
         """Return what the section says about a run."""
-        return self.render(results.only(self.names or NAMES))
+        return self.render(results.only(self.names or NAMES[self.page]))
 
 
 SECTIONS: Final = (
-    Section(Path("README.md"), "the headline", (), lambda results: results.headline),
-    Section(PERFORMANCE_PAGE, "postgrey", summaries.POSTGREY_CASES, summaries.beside_postgrey),
-    Section(PERFORMANCE_PAGE, "Python", summaries.PYTHON_CASES, summaries.calls),
-    Section(PERFORMANCE_PAGE, "redis-py", ("worker-check", "redis-py-check"), summaries.beside_redis),
-    Section(PERFORMANCE_PAGE, "sizing", ("serve-random",), summaries.sizing),
-    Section(PERFORMANCE_PAGE, "failover", ("failover",), summaries.failover),
-    Section(PERFORMANCE_PAGE, "the machine", (), report.facts),
+    Section("performance", "postgrey", summaries.POSTGREY_CASES, summaries.beside_postgrey),
+    Section("performance", "Python", summaries.PYTHON_CASES, summaries.calls),
+    Section("performance", "redis-py", ("worker-check", "redis-py-check"), summaries.beside_redis),
+    Section("performance", "sizing", ("serve-random",), summaries.sizing),
+    Section("performance", "failover", ("failover",), summaries.failover),
+    Section("performance", "the machine", (), report.facts),
     Section(
-        Path("benchmarks/RESULTS.md"),
+        "results",
         "other systems",
         ("hashicorp", "many", "valkey", "redis", "submit-256", "postgres", "etcd", "dict", "pysyncobj-dict"),
         report.table,
     ),
 )
-NAMES: Final = frozenset(name for section in SECTIONS for name in section.names)
-"""The cases of the published run."""
+NAMES: Final = {page: {name for each in SECTIONS if each.page == page for name in each.names} for page in SAMPLES}
+"""The cases of each page."""
 
 
-def objections(results: Results) -> list[str]:
-    """Return the reasons for which a run must not be published."""
-    rows = results.only(NAMES).rows
-    published = [case for group in cases.groups().values() for case in group if case.name in NAMES]
+def objections(results: Results, page: str) -> list[str]:
+    """Return the reasons for which a run must not be published on this page."""
+    rows = results.only(NAMES[page]).rows
+    published = [case for group in cases.groups().values() for case in group if case.name in NAMES[page]]
     found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
     if missing := [case.name for case in published if case.name not in rows]:
         found.append(f"the run lacks {', '.join(missing)}")
-    if not results.headline:
-        found.append("the run lacks the output of `python -m benchmarks`")
     if any(len(row.samples) < ROUNDS for row in rows.values()):
         found.append(f"the run has fewer than {ROUNDS} rounds")
     if brief := [case.name for case in published if case.name in rows and rows[case.name].seconds < case.seconds]:
@@ -79,10 +77,24 @@ def objections(results: Results) -> list[str]:
     return found
 
 
-def write(results: Results, root: Path = ROOT) -> None:
-    """Publish a run in the checkout `root`: its samples and its tables."""
-    results.only(NAMES).save(root / SAMPLES)
+def begin(title: str) -> str:
+    """Return the line after which a measured part begins. It lasts until the next `END`."""
+    return f"<!-- `./run bench --write` replaces what follows: {title}. -->\n"
+
+
+def _replace(file: Path, title: str, text: str) -> None:
+    before, after = file.read_text().split(begin(title))
+    file.write_text(f"{before}{begin(title)}\n{text}\n\n{after[after.index(END) :]}")
+
+
+def write_headline(output: str, root: Path = ROOT) -> None:
+    """Publish the output of `python -m benchmarks` in the README of the checkout `root`."""
+    _replace(root / PAGES[README], "the headline", output.strip())
+
+
+def write(results: Results, page: str, root: Path = ROOT) -> None:
+    """Publish a run on one page of the checkout `root`: its samples and its tables."""
+    results.only(NAMES[page]).save(root / SAMPLES[page])
     for section in SECTIONS:
-        before, after = (root / section.page).read_text().split(section.begin)
-        body = section.text(results)
-        (root / section.page).write_text(f"{before}{section.begin}\n{body}\n\n{after[after.index(END) :]}")
+        if section.page == page:
+            _replace(root / PAGES[page], section.title, section.text(results))

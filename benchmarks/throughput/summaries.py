@@ -22,9 +22,9 @@ _CALLERS: Final = {
     "worker-defaults": ("`check`", "in worker processes"),
     "acheck": ("`acheck`", "in tasks inside the nodes"),
     "many-defaults": ("`check_many`", "in threads inside the nodes"),
-    "many-plain": ("`check_many` without the C extension", "in threads inside the nodes"),
 }
-PYTHON_CASES: Final = tuple(_CALLERS)
+_EXTENSION: Final = Ratio("many-defaults", "many-plain")
+PYTHON_CASES: Final = (*_CALLERS, _EXTENSION.against)
 
 
 def _figures(row: Row) -> list[str]:
@@ -34,11 +34,13 @@ def _figures(row: Row) -> list[str]:
 
 
 def calls(results: Results) -> str:
-    """Return a table with a line for each way to ask for a check."""
+    """Return a table with a line for each way to ask for a check, and a sentence about the C extension."""
     lines = ["| Call | Made | In flight | Checks/s | Median | p99 |", "|---|---|--:|--:|--:|--:|"]
     for name, caller in _CALLERS.items():
         row = results.rows[name]
         lines.append(cells(*caller, f"{row.in_flight:,}", *_figures(row)))
+    gain = report.quoted(_EXTENSION, results.rows)
+    lines += ["", f"In alternating rounds, the C extension multiplied the rate of `check_many` by {gain}."]
     return "\n".join(lines)
 
 

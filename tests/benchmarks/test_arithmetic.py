@@ -24,7 +24,7 @@ from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results, Row
 from benchmarks.throughput import publication, report, rounds, summaries
 from benchmarks.throughput.cases import RATIOS, Ratio, groups
-from benchmarks.throughput.publication import NAMES, ROUNDS, SAMPLES, SECTIONS, Section
+from benchmarks.throughput.publication import NAMES, PAGES, ROUNDS, SAMPLES, SECTIONS, Section
 
 
 def sample(rate: float, p99_ms: float = 1.0, warm_up: float = 1, **more: Any) -> Sample:
@@ -42,7 +42,7 @@ def whole_run() -> Results:
     for case in chain(*groups().values()):
         own = [replace(each, warm_up=case.warm_up) for each in samples]
         rows[case.name] = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, own)
-    return Results("abc", "two cores", 1, "release 0.2", rows, "a table of writes")
+    return Results("abc", "two cores", 1, "release 0.2", rows)
 
 
 @dataclass
@@ -113,7 +113,7 @@ def test_results_are_compared_only_if_measured_the_same_way(
         results.rows[name] = replace(results.rows[name], seconds=seconds, samples=samples)
     is_alike = ours == theirs
     assert ("of `hashicorp`" in report.table(results)) == is_alike
-    unequal = [objection for objection in publication.objections(results) if "the other side" in objection]
+    unequal = [objection for objection in publication.objections(results, "results") if "the other side" in objection]
     assert any("of many differ" in objection for objection in unequal) != is_alike
     with nullcontext() if is_alike else pytest.raises(ValueError, match="differ in their warm-up, seconds or rounds"):
         results.rows["many"].ratios(results.rows["hashicorp"], "rate")
@@ -137,25 +137,19 @@ def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Pat
 
 def test_incomplete_benchmark_results_cannot_be_published() -> None:
     results = whole_run()
-    assert publication.objections(results) == []
+    assert [publication.objections(results, page) for page in SAMPLES] == [[], []]
     results.rows["serve"].samples = [sample(1, warning="outdated")] * 3
     results.rows["failover"].seconds = 3
     results.rows["redis"].samples = [sample(1), sample(0), sample(1)]
-    results.headline = ""
     del results.rows["etcd"]
-    assert publication.objections(results) == [
-        "serve: outdated",
-        "the run lacks etcd",
-        "the run lacks the output of `python -m benchmarks`",
-        "--seconds has shortened failover",
-        "a round of redis has no answers",
-    ]
+    assert publication.objections(results, "performance") == ["serve: outdated", "--seconds has shortened failover"]
+    assert publication.objections(results, "results") == ["the run lacks etcd", "a round of redis has no answers"]
 
 
 def test_results_table_flags_a_benchmark_that_stalled() -> None:
     results = whole_run()
     results.rows["valkey"].samples = [sample(8000), sample(8000), sample(1700, pause_seconds=4)]
-    assert publication.objections(results) == []
+    assert publication.objections(results, "results") == []
     assert "**a caller stalled for 4.0 s**<br>**rounds from 1,700 to 8,000 a second** |" in report.table(results)
 
 
@@ -168,7 +162,7 @@ def test_results_table_shows_the_write_percentage_if_measured() -> None:
 
 def split_page(root: Path, section: Section) -> tuple[str, str, str]:
     """Return the text before a section, within it, and after it."""
-    before, rest = (root / section.page).read_text().split(section.begin)
+    before, rest = (root / PAGES[section.page]).read_text().split(publication.begin(section.title))
     within, after = rest.split(publication.END, 1)
     return before, within, after
 
@@ -176,17 +170,18 @@ def split_page(root: Path, section: Section) -> tuple[str, str, str]:
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
     """A folder with copies of the pages that have measured sections."""
-    for page in {section.page for section in SECTIONS}:
+    for page in PAGES.values():
         (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / page).write_text((ROOT / page).read_text())
+    (tmp_path / "benchmarks/samples").mkdir()
     return tmp_path
 
 
-def test_documented_benchmark_figures_match_the_saved_samples() -> None:
-    saved = Results.load(ROOT / SAMPLES)
-    assert saved.rows.keys() == NAMES, "run: ./run bench --write"
-    for section in SECTIONS:
-        assert split_page(ROOT, section)[1].strip() == section.text(saved)
+@pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.title)
+def test_documented_benchmark_figures_match_the_saved_samples(section: Section) -> None:
+    saved = Results.load(ROOT / SAMPLES[section.page])
+    assert saved.rows.keys() == NAMES[section.page], f"run: ./run bench --write {section.page}"
+    assert split_page(ROOT, section)[1].strip() == section.text(saved)
     assert all(each.stored == whole_run().rows[name].stored for name, each in saved.rows.items())
 
 
@@ -199,13 +194,13 @@ def test_run_with_too_few_rounds_is_not_published() -> None:
     results = whole_run()
     for each in results.rows.values():
         del each.samples[ROUNDS - 1 :]
-    assert publication.objections(results) == ["the run has fewer than 3 rounds"]
+    assert publication.objections(results, "results") == ["the run has fewer than 3 rounds"]
 
 
 def test_run_with_a_short_warm_up_is_not_published() -> None:
     results = whole_run()
     results.rows["failover"].samples = [sample(100, warm_up=0.1)] * 3
-    assert publication.objections(results) == ["--warm-up has changed failover"]
+    assert publication.objections(results, "performance") == ["--warm-up has changed failover"]
 
 
 def test_serve_and_postgrey_are_shown_side_by_side() -> None:
@@ -241,15 +236,31 @@ def test_publishing_replaces_every_section_and_nothing_else(checkout: Path) -> N
         return re.split(r"(?s)<!-- `./run bench --write`.*?measured part. -->", (root / page).read_text())
 
     results = whole_run()
-    publication.write(results, checkout)
-    assert Results.load(checkout / SAMPLES) == results.only(NAMES)
+    publication.write_headline("a table of writes\n", checkout)
+    for name, file in SAMPLES.items():
+        publication.write(results, name, checkout)
+        assert Results.load(checkout / file) == results.only(NAMES[name])
     for section in SECTIONS:
         assert split_page(checkout, section)[1].strip() == section.text(results)
-        assert prose(checkout, section.page) == prose(ROOT, section.page)
-    page = (checkout / publication.PERFORMANCE_PAGE).read_text()
+    assert all(prose(checkout, file) == prose(ROOT, file) for file in PAGES.values())
+    assert f"-->\n\na table of writes\n\n{publication.END}" in (checkout / "README.md").read_text()
+    page = (checkout / PAGES["performance"]).read_text()
     assert "commit: abc," in page
     assert "paused for 0.30 (0.20-0.40) seconds" in page
     assert "500 bytes for each of 1,000 triplets" in (checkout / "benchmarks/RESULTS.md").read_text()
+
+
+def test_publishing_one_page_leaves_the_others(checkout: Path) -> None:
+    publication.write(whole_run(), "results", checkout)
+    changed = [name for name, file in PAGES.items() if (checkout / file).read_text() != (ROOT / file).read_text()]
+    assert changed == ["results"]
+
+
+def test_gain_of_the_extension_is_formed_within_each_round() -> None:
+    results = whole_run()
+    results.rows["many-defaults"].samples = [sample(rate) for rate in (150, 280, 330)]
+    results.rows["many-plain"].samples = [sample(rate) for rate in (100, 200, 220)]
+    assert "`check_many` by 1.50 (1.40-1.50)." in summaries.calls(results)
 
 
 def test_quantiles_are_computed_from_a_latency_histogram() -> None:

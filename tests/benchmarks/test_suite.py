@@ -4,7 +4,9 @@ import os
 import signal
 import sys
 from collections import Counter
+from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,7 +14,7 @@ from benchmarks import prerequisites, suite
 from benchmarks.prerequisites import Need
 from benchmarks.support.load import Sample
 from benchmarks.support.results import Row
-from benchmarks.throughput import cases, rounds, systems
+from benchmarks.throughput import cases, publication, rounds, systems
 from benchmarks.throughput.peers.ours import Embedded, Served
 
 CASES = {case.name: case for group in cases.groups().values() for case in group}
@@ -68,6 +70,25 @@ def test_failed_round_gives_exit_code_1(run, monkeypatch, capsys):
     monkeypatch.setattr(Embedded, "start", start)
     assert run("many", "--rounds=1") == 1
     assert "many could not be measured" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("pages", [[], ["readme"], ["results"], ["readme", "performance"]])
+def test_only_the_named_pages_are_measured_and_written(run, monkeypatch, pages):
+    measured, written = set(), []
+
+    def measure(chosen, count, *_):
+        measured.update(case.name for case in chosen)
+        return [(case, replace(GOOD, warm_up=case.warm_up, triplets=1)) for case in chosen * count]
+
+    monkeypatch.setattr(prerequisites, "require", lambda _: None)
+    monkeypatch.setattr(suite.mail, "write_origins", lambda *_: None)
+    monkeypatch.setattr(rounds, "measure", measure)
+    monkeypatch.setattr(suite, "subprocess", SimpleNamespace(check_output=lambda *_, **__: "a table"))
+    monkeypatch.setattr(publication, "write_headline", lambda _: written.append("readme"))
+    monkeypatch.setattr(publication, "write", lambda _, page: written.append(page))
+    assert run("--write", *pages) == 0
+    assert written == (pages or ["readme", "performance", "results"])
+    assert measured == {name for page in written for name in publication.NAMES.get(page, ())}
 
 
 @pytest.mark.parametrize(

@@ -105,7 +105,15 @@ def test_suite_prefers_the_checkout_to_an_installed_package_named_tests(tmp_path
     # Some distributions install their own tests under this name.
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/__init__.py").touch()
-    command = [sys.executable, "-m", "benchmarks", "--from", "benchmarks/samples.json", "--directory", tmp_path]
+    command = [
+        sys.executable,
+        "-m",
+        "benchmarks",
+        "--from",
+        "benchmarks/samples/performance.json",
+        "--directory",
+        tmp_path,
+    ]
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=240)
     assert done.returncode == 0, done.stderr
