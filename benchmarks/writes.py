@@ -155,13 +155,17 @@ def _three_nodes(label: str, nameservers: str) -> Iterator[Node | Worker]:
     """Form a cluster in the working directory, and yield the node that has joined last, or a worker of it."""
     first = free_address()
     with ExitStack() as nodes:
-        for name in NAMES:
+
+        def start(name: str, *, is_embedded: bool = False) -> Node | Worker:
             token = "" if name == NAMES[0] else str(Client(NAMES[0]).members.invite(name))
             create(name, free_address() if token else first, first, token)
-            if name == NAMES[-1] and label != WORKER:
-                caller: Node | Worker = nodes.enter_context(Node.open(name, nameservers=nameservers))
-            else:
-                caller = nodes.enter_context(ServiceProcess(name, nameservers=nameservers)).worker
+            if is_embedded:
+                return nodes.enter_context(Node.open(name, nameservers=nameservers))
+            return nodes.enter_context(ServiceProcess(name, nameservers=nameservers)).worker
+
+        for name in NAMES[:-1]:
+            start(name)
+        caller = start(NAMES[-1], is_embedded=label != WORKER)
         # Until the new members vote, a write would wait for fewer disks.
         deadline = time.monotonic() + JOIN_SECONDS
         while len(caller.status()["voters"]) < len(NAMES):
