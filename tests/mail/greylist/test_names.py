@@ -13,7 +13,7 @@ from publicsuffixlist import PublicSuffixList
 
 from raftcluster.mail.greylist.envelope import client_names
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, service_of, simple_sender
-from raftcluster.mail.greylist.envelope.client_names import is_generic_name, must_wait_longer, pool_of
+from raftcluster.mail.greylist.envelope.client_names import classify, is_generic_name, pool_of
 from raftcluster.mail.greylist.machine.rules import normal_sender
 from raftcluster.mail.greylist.records import postfix_log
 from raftcluster.mail.greylist.records.postfix_log import read_outgoing
@@ -64,8 +64,9 @@ def test_generic_host_names_are_not_grouped_by_domain() -> None:
 
 
 def test_static_ip_and_company_hostnames_are_not_classified_as_residential() -> None:
-    assert not any(map(must_wait_longer, ["ipagstaticip-1a2b.sdsl.isp.example", "dynamics.co.uk", "cable.com.au"]))
-    assert must_wait_longer("ipag-1a2b.sdsl.isp.example")
+    for name in ("ipagstaticip-1a2b.sdsl.isp.example", "dynamics.co.uk", "cable.com.au"):
+        assert not classify(name).must_wait_longer
+    assert classify("ipag-1a2b.sdsl.isp.example").must_wait_longer
 
 
 @pytest.mark.parametrize(
