@@ -7,7 +7,7 @@ the cells. The rows above them are titles, in any language, and one of those may
 import csv
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cache
+from functools import cache, cached_property
 from itertools import chain, islice, zip_longest
 from typing import Final
 
@@ -113,7 +113,7 @@ class Sheet:
     def _meanings(self, titles: list[str]) -> list[str]:
         return [self._known.get(_normal(each), "") for each in titles[:_TOP]]
 
-    @property
+    @cached_property
     def has_header(self) -> bool:
         """Whether there is a header of several cells that is no comment. A mere `#` is the title of row numbers."""
         return len(self.titles) > 1 and not re.match("#.", self.titles[0])

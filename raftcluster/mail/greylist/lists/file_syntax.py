@@ -65,6 +65,7 @@ _CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES
 """Number of characters kept of a continued line: enough for its pattern and the start of its action."""
 _ALLOWING: Final = ("ok", "permit", "allow", "whitelist", rules.OPT_OUT)
 _GREYLISTING: Final = re.compile(r"(check_|do_)?(gr[ae]ylist(ing)?|postgrey|sqlgrey)|opt-in|check_policy_service\s.*")
+_SPACE: Final = re.compile(r"\s")
 _INVISIBLE: Final = re.compile("[\xad\u200b\u200e\u200f\u2060]")
 """Invisible characters that come with text copied from web pages."""
 _NUMERIC: Final = re.compile(r"\[?[0-9][0-9.*/\]-]*|.*:.*")
@@ -74,7 +75,7 @@ _GROUPS: Final = re.compile(r"[0-9a-f]{1,4}(?::[0-9a-f]{1,4}){1,6}")
 _DOMAIN: Final = re.compile(r"(?!.{254})(?>(?:[a-z0-9_-]{1,63}+\.)*)[a-z][a-z0-9_-]{0,62}")
 _PLAIN_DOMAIN: Final = re.compile(r"(?![0-9]++\.[0-9x])(?:[a-z0-9_-]{1,63}+\.)*+[a-z][a-z0-9_-]{0,62}+")
 """Matches a domain of any length that cannot be a misspelled network, such as `192.0.2.x`."""
-_WORD: Final = re.compile(r"(?!(?i:unknown|localhost)$)[^.@:/*<]+")
+_WORD: Final = re.compile(r"(?!(?i:unknown|localhost)$)[^.@:/*<]++")
 """Matches a pattern that may as well be a title or the number of a row."""
 _SHORT_NUMBER: Final = re.compile(r"\d+(?:[.:]\d+){1,2}")
 """Matches a partial address that may as well be a date or a time."""
@@ -245,22 +246,28 @@ class _Rows:
     def read(self, number: int, line: str) -> tuple[str, list[str], str, str]:
         """Return the pattern of the current row, its actions, its comment, and any cell of unknown meaning."""
         sheet = self.sheet
-        written, gap, action, comment = _split(text := line.strip())
+        text = line.strip()
         is_quoted = text.startswith('"') and not re.match(r'"(?:[^"\\]|\\.)*"@', text)
-        if sheet.place or is_quoted or (sheet.has_header and sheet.separator in line and not written.endswith("/")):
+        if sheet.place or is_quoted or (sheet.has_header and sheet.separator in line and not _has_expression(text)):
             cells = sheet.split(number, line, sheet.separator, self._lines)
-            written = "".join(cells[sheet.place : sheet.place + 1])
-            written, _, action, comment = _split(written) if re.search(r"\s", written) else (written, "", "", "")
-        elif not (separator := gap.strip()[:1] or "\t" * ("\t" in gap)) or self._is_plain(separator, action, comment):
-            return written, [action] if action else [], comment, ""
+            written = cells[sheet.place] if sheet.place < len(cells) else ""
+            written, _, action, comment = _split(written) if _SPACE.search(written) else (written, "", "", "")
         else:  # A regular expression may have a comma, and the lines of a typed list may differ in their separators.
+            written, gap, action, comment = _split(text)
+            separator = gap.strip()[:1] or "\t" * ("\t" in gap)
+            if not separator or self._is_plain(separator, action, comment):
+                return written, [action] if action else [], comment, ""
             cells = [written, *sheet.split(number, text[len(written) :], separator, self._lines)[1:]]
             action = comment = ""
-        actions, comments, unknown = [action] if action else [], [comment], list[str]()
+        actions = [action] if action else []
+        comments = [comment]
+        unknown: list[str] = []
         for at, (cell, meaning) in enumerate(zip_longest(cells, sheet.meanings, fillvalue="")):
             if not cell or at == sheet.place:
                 continue
-            word, _, remark = map(str.strip, cell.partition("#"))
+            word, remark = cell, ""
+            if "#" in cell:
+                word, _, remark = map(str.strip, cell.partition("#"))
             is_source = sheet.has_header and at != self._action and word.lower() in ("postgrey", "sqlgrey")
             is_among_actions = word and at == self._action and (self._is_mixed or word.lower().startswith("ok "))
             if is_among_actions or (_is_action(word) and not is_source):
@@ -292,6 +299,11 @@ def _split(line: str) -> tuple[str, str, str, str]:
     return written, gap, action.strip().strip(' \t,;"'), comment
 
 
+def _has_expression(line: str) -> bool:
+    """Return True if the pattern of a line ends like a regular expression, and so may contain a separator."""
+    return "/" in line and _split(line)[0].endswith("/")
+
+
 def _weigh(cell: str, about: str) -> int:
     """Return how surely a cell is a pattern for `about`, or for any part of a mail. A network outweighs a name."""
     written, _, action, _ = _split(cell)
@@ -309,7 +321,8 @@ def _weigh(cell: str, about: str) -> int:
 
 def _is_action(cell: str) -> bool:
     """Return True for a cell that is one of our actions, or one of Postfix's."""
-    return cell.lower() in _ALLOWING or bool(_GREYLISTING.fullmatch(cell.lower()) or _POSTFIX_CELL.match(cell))
+    word = cell.lower()
+    return word in _ALLOWING or bool(_GREYLISTING.fullmatch(word) or _POSTFIX_CELL.match(cell))
 
 
 def _refuse_single_word(written: str) -> None:
