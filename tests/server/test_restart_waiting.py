@@ -13,6 +13,7 @@ from functools import partial
 import pytest
 
 from raftcluster import Client, Envelope, Mail, Service, ServiceProcess, Standalone, TryAgain, Unavailable, Worker
+from raftcluster.assembly.restarts import Restarter
 from raftcluster.calls.socket_pool import SocketPool
 from raftcluster.consensus import snapshots
 from raftcluster.internal import limits
@@ -23,6 +24,7 @@ from raftcluster.lifecycle import keeping_data
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.objects import FellBehind
 from raftcluster.server import call_server
 from raftcluster.testing import Cluster
 from tests.library.set_orders import Orders
@@ -244,6 +246,34 @@ def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_n
         assert cluster[0].maillog.flush()
         reasons = [each.reason for each in cluster[0].maillog.read() if each.sender == MAIL["sender"]]
         assert reasons == ["new", "early", "early"]
+
+
+def test_removed_node_leaves_listings_and_watches_to_the_next_node(monkeypatch):
+    is_removed, may_go_on = threading.Event(), threading.Event()
+    stop_node = Restarter._stop_node
+
+    def late_stop(restarter):
+        is_removed.set()
+        may_go_on.wait()
+        stop_node(restarter)
+
+    with Cluster(2, standalone=True) as cluster, ThreadPoolExecutor(2) as pool:
+        cluster.client(1).cluster.join(cluster.client(0).cluster.invite("mx1", ["127.0.0.1"]))
+        worker = cluster.worker(1)
+        worker.config.set("a/b", 1)
+        monkeypatch.setattr(Restarter, "_stop_node", late_stop)
+        with worker.config.watch("a/") as changes:
+            try:
+                watched = pool.submit(next, changes)
+                cluster.client(0).members.remove(cluster[1].name)
+                assert is_removed.wait(60)
+                listed = pool.submit(lambda: list(worker.config.history("a/b")))
+                eventually(lambda: listed.done() or worker._client.connection().postponed_until)
+            finally:
+                may_go_on.set()
+            assert [each.value for each in listed.result()] == [1]
+            with pytest.raises(FellBehind):
+                watched.result()
 
 
 @pytest.mark.parametrize(
