@@ -106,8 +106,8 @@ class Host:
         self._cut_ports = [str(each.port) for each in others]
         self._tell("cut", *self._cut_ports)
 
-    def pause_next_restart(self) -> None:
-        self._tell("pause")
+    def pause_next_restart(self, moment: str) -> None:
+        self._tell("pause", moment)
 
     def wait_until_paused(self) -> None:
         self._child.line(SECONDS)

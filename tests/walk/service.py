@@ -5,7 +5,8 @@ order, and the service starts after the first one:
 
     cut PORT...     refuse and end the connections to these ports, and to no others
     arm FAILPOINT   die at that failpoint
-    pause           let the next node wait at its start, and print a line when it does
+    pause stop      let the next restart wait before it stops the node, and print a line when it does
+    pause start     likewise, while it starts the next node
     resume          let it go on
 """
 
@@ -16,6 +17,7 @@ import signal
 import socket
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -23,6 +25,7 @@ from typing import Any
 import pytest
 
 from raftcluster import Service, Standalone
+from raftcluster.assembly.restarts import Restarter
 from raftcluster.consensus.ports import Timing
 from raftcluster.extension import Extension, NodeContext
 from raftcluster.internal import failpoints, limits
@@ -37,7 +40,7 @@ from tests.walk.deadlines import find_calls, lengthen_deadlines
 TIMING = Timing(heartbeat=0.15, election_min=0.6, election_max=1.2, check_quorum=1.2, checkpoint=1.0, compare=3.0)
 
 _cut_ports: set[int] = set()
-_may_start = threading.Event()
+_may_go_on = {"stop": threading.Event(), "start": threading.Event()}
 
 # The fork server does this once for all hosts.
 find_calls()
@@ -58,15 +61,25 @@ def _save_time(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(limits, "JOIN_PER_SECOND", 50.0)
 
 
+def _wait_if_paused(moment: str) -> None:
+    if not _may_go_on[moment].is_set():
+        print("paused", flush=True)
+        _may_go_on[moment].wait()
+
+
+def _stop_slowly(restarter: Restarter, stop: Callable[[Restarter], None] = Restarter._stop_node) -> None:
+    """Keep a node answering that has lost its cluster, or has been suspended. That usually lasts only a moment."""
+    _wait_if_paused("stop")
+    stop(restarter)
+
+
 class SlowStart(Extension):
     """Makes a step take as long as it does on a host with much data."""
 
     name = "slow-start"
 
     def open(self, context: NodeContext) -> None:
-        if not _may_start.is_set():
-            print("paused", flush=True)
-            _may_start.wait()
+        _wait_if_paused("start")
 
 
 def _connect(sock: socket.socket, address: Any) -> None:
@@ -94,10 +107,11 @@ def _obey(line: str) -> None:
         case ["arm", failpoint]:
             name, _, count = failpoint.partition(":")
             failpoints.arm(name, int(count or 1))
-        case ["pause"]:
-            _may_start.clear()
+        case ["pause", moment]:
+            _may_go_on[moment].clear()
         case ["resume"]:
-            _may_start.set()
+            for each in _may_go_on.values():
+                each.set()
 
 
 def _obey_all() -> None:
@@ -112,6 +126,7 @@ def main() -> None:
     lengthen_deadlines(patch)
     _save_time(patch)
     patch.setattr(socket.socket, "connect", _connect)
+    patch.setattr(Restarter, "_stop_node", _stop_slowly)
     # The hosts' addresses count as public ones, so that they open and close their ports as on a real network.
     patch.setattr("raftcluster.lifecycle.bootstrap.is_loopback", lambda host: host == "127.0.0.1")
     service = Service(
@@ -125,7 +140,7 @@ def main() -> None:
         nameservers="none",
     )
     signal.signal(signal.SIGTERM, lambda *_: service.stop())
-    _may_start.set()
+    _obey("resume")
     _obey(sys.stdin.readline())
     threading.Thread(target=_obey_all, daemon=True).start()
     with service:

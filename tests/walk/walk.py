@@ -97,10 +97,11 @@ class Walk:
         """Take a step that outlasts the deadline of a call, while every call is waiting for it."""
         step = self._draw_step(self._clusters)
         host = self._hosts[step.other if step.kind == "remove" else step.host]
-        host.pause_next_restart()
+        moment = self._random.choice(["stop", "start"])
+        host.pause_next_restart(moment)
         taken = self._threads.submit(self._take, step)
         host.wait_until_paused()
-        note(f"every call waits for {host}")
+        note(f"every call waits for the {moment} of {host}")
         uses = self._traffic[host.name].start_every_use()
         wait(uses, DEADLINE_SECONDS + 1)
         host.resume()
