@@ -1,6 +1,6 @@
 """No change of cluster loses or confuses anything, whatever the steps, the faults and the product's calls are.
 
-For a larger sample, run `SEED=$RANDOM WALKS=200 ./run test tests/walk/test_walk.py -k long -n 4`.
+For a larger sample, run `SEED=$RANDOM WALKS=200 ./run test tests/walk/test_walk.py -k short -n 3`, or `-k long`.
 """
 
 import os
@@ -22,8 +22,11 @@ from tests.walk.product import USES, Product
 from tests.walk.traffic import LETTERS, Run
 from tests.walk.walk import Walk
 
-SEEDS = range(1000 * SEED, 1000 * SEED + int(os.environ.get("WALKS", "20")))
 ROUNDS: list[Callable[[Walk], None]] = [Walk.one_step, Walk.slow_step, Walk.two_steps_at_once, Walk.steps_with_a_fault]
+
+
+def seeds(usual_count: int) -> range:
+    return range(1000 * SEED, 1000 * SEED + int(os.environ.get("WALKS", usual_count)))
 
 
 @pytest.fixture(autouse=True)
@@ -41,13 +44,14 @@ def check_walk(folder: Path, seed: int, size: int, rounds: list[Callable[[Walk],
 
 
 @pytest.mark.slow
-def test_short_walk_follows_the_model(tmp_path):
-    check_walk(tmp_path, SEED, 3, ROUNDS)
+@pytest.mark.parametrize("seed", seeds(1))
+def test_short_walk_follows_the_model(tmp_path, seed):
+    check_walk(tmp_path, seed, 3, ROUNDS)
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(20))
 def test_long_walk_follows_the_model(tmp_path, seed):
     check_walk(tmp_path, seed, 3 + seed % 2, [*ROUNDS, Walk.one_step, Walk.two_steps_at_once, Walk.steps_with_a_fault])
 
