@@ -22,6 +22,7 @@ from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE
 from raftcluster.internal.waiting.steps import WRITES_AT_ONCE
 from raftcluster.lifecycle import keeping_data
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
+from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.objects import FellBehind
@@ -345,6 +346,42 @@ def test_join_lets_a_running_release_record_its_outcome(tmp_path, monkeypatch):
         eventually(lambda: cluster[0].quarantine.list().messages)
         assert [each.state for each in cluster[0].quarantine.show(message).recipients] == ["delivered"]
         assert len(smtp.taken) == 1
+
+
+def test_batch_of_releases_that_a_dismantling_overtakes_runs_on_the_next_node(tmp_path, monkeypatch):
+    has_begun, may_go_on = threading.Event(), threading.Event()
+    try_release, mark = Quarantine._try_release, DestructionRecorder.mark
+
+    def late_release(*arguments):
+        has_begun.set()
+        may_go_on.wait()
+        return try_release(*arguments)
+
+    def late_mark(*arguments, **options):
+        may_go_on.set()
+        eventually(lambda: released.done() or worker._client.connection().postponed_until)
+        mark(*arguments, **options)
+
+    monkeypatch.setattr(Quarantine, "_try_release", late_release)
+    monkeypatch.setattr(DestructionRecorder, "mark", late_mark)
+    envelope = Envelope("anna@example.net")
+    envelope.rcpt("ben@example.org")
+    standalone = Standalone(cluster="own", node="mx1", listen=("127.0.0.1", *free_ports(1)))
+    with (
+        SmtpServer() as smtp,
+        Service(tmp_path, standalone=standalone, nameservers="none", quarantine=True, release=f"127.0.0.1:{smtp.port}"),
+        Worker(tmp_path) as worker,
+        Client(tmp_path) as client,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        message = worker.quarantine.hold(envelope, b"Subject: a\r\n\r\n")
+        try:
+            released = pool.submit(worker.quarantine.release_many, [message])
+            assert has_begun.wait(60)
+            client.cluster.dismantle(confirm="own")
+        finally:
+            may_go_on.set()
+        assert ([each.outcome for each in released.result()], len(smtp.taken)) == (["delivered"], 1)
 
 
 def test_host_joins_although_the_copy_before_its_restart_fails(monkeypatch):

@@ -15,6 +15,7 @@ from raftcluster.calls.call import SocketCall
 from raftcluster.calls.call_table import ApiPart, CallTable, Conversion, NodeOnly, declared_by
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
+from raftcluster.errors import TryAgain
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.incomplete import report_of
 from raftcluster.internal.limits import CALL_SECONDS, KIB
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.copies.census import Census
     from raftcluster.mail.quarantine.held_mail import HeldMail
     from raftcluster.mail.quarantine.uploads import Uploads
+    from raftcluster.transport.handover import Handover
 
 CALLS: Final = CallTable()
 _BLOCK_BYTES: Final = 64 * KIB
@@ -45,6 +47,7 @@ class _Owner(Protocol):
     backend: QuarantineBackend
     census: Census
     held_mail: HeldMail | None
+    handover: Handover
 
 
 def _captured(extension: _Owner, *, envelope: Value, **about: Any) -> Value:
@@ -89,7 +92,11 @@ def _exported(extension: _Owner, *, id: str, author: str = "", deadline: float =
 
 
 def _released(extension: _Owner, *, author: str = "", **arguments: Any) -> Value:
-    return report_of(extension.quarantine.release_many, author=author, **arguments)
+    outcomes = report_of(extension.quarantine.release_many, author=author, **arguments)
+    # The socket leaves a call to the next node only if it raises, and this one reports its errors as outcomes.
+    if {each.outcome for each in outcomes} == {"failed"} and extension.handover.postpones():
+        raise TryAgain("this host is changing its cluster", subject="release", remedy="try again later")
+    return outcomes
 
 
 def _discarded(extension: _Owner, *, author: str = "", **arguments: Any) -> Value:
