@@ -1,7 +1,7 @@
 """Merges the data that this host has brought along with `join --keep-data`. See `lifecycle.keeping_data`."""
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -30,8 +30,11 @@ class Merger(Background):
     failure raises the alarm of a failed thread, and is retried too.
     """
 
-    def __init__(self, root: Path, mergings: Iterable[object], thread: str = "merger") -> None:
+    def __init__(
+        self, root: Path, mergings: Iterable[object], has_data: Callable[[], bool], thread: str = "merger"
+    ) -> None:
         self._root = root
+        self._has_data = has_data
         self._mergings = {each.name: each for each in mergings if isinstance(each, Merging)}
         self._began = time.monotonic()
         self.delay = ""
@@ -60,6 +63,9 @@ class Merger(Background):
         return None
 
     def _postpone(self, name: str, reason: str) -> float:
+        if not self._has_data():  # The first catch-up is part of every join, and has an alarm of its own.
+            self._began = time.monotonic()
+            return RETRY_SECONDS
         waited = time.monotonic() - self._began
         if waited > MERGE_SECONDS:
             self.delay = f"the data that this host has brought for {name} waits to be merged: {reason}"

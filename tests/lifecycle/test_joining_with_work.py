@@ -1,13 +1,16 @@
 """A host that joins with its data brings its jobs, its notifications, and the rows that a class `merges`."""
 
 import shutil
+import threading
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 import raftcluster
-from raftcluster import Node
+from raftcluster import Node, NodeHealth
+from raftcluster.consensus import snapshots
+from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import STRICT_GUARANTEES
 from raftcluster.objects import Dict, Queue, RateLimit, Replicated, Table, command, merges
 from raftcluster.storage.unmerged import is_merging
@@ -75,6 +78,14 @@ def take_all(node: Node) -> list[str]:
 def texts(node: Node) -> list[str]:
     listed = node.notifications.list(consistency="linearizable")
     return sorted(each.text for each in listed if not each.key.startswith("alarm/"))
+
+
+def cluster_alarms(node: Node) -> set[str]:
+    return {each["code"] for each in node.status()["cluster_alarms"]}
+
+
+def health_alarms(node: Node) -> set[str]:
+    return {each.code for each in NodeHealth.from_status(node.status()).alarms}
 
 
 def work(node: Node, name: str, mails: int) -> None:
@@ -225,11 +236,32 @@ def test_work_waits_for_the_upgrade_of_the_cluster_and_mail_does_not(tmp_path, h
         eventually(file_of(old, held).exists)
         assert STRICT_GUARANTEES not in enabled_features(old)
         assert (len(Jobs(old)), texts(old)) == (0, [])
-        eventually(lambda: "unmerged" in node.status()["alarms"])
+        eventually(lambda: "unmerged" in health_alarms(node) & cluster_alarms(old))
+        assert "unmerged" not in health_alarms(old)  # A rolling upgrade waits for the health of each host.
     with node, start(tmp_path / "mx1") as upgraded:
         wait_for_merge(host)
         assert_has_work(upgraded, ["job"], 10)
         eventually(lambda: "unmerged" not in node.status()["alarms"])
+
+
+def test_host_that_fetches_a_snapshot_raises_no_alarm_about_its_merge(cluster, host, monkeypatch):
+    may_serve = threading.Event()
+    serve = snapshots.serve
+    monkeypatch.setattr("raftcluster.node.merger.MERGE_SECONDS", 0.0)
+    monkeypatch.setattr(snapshots, "serve", lambda *given, **named: may_serve.wait() and serve(*given, **named))
+    for number in range(limits.LOG_KEEP_ENTRIES + 50):
+        Users(cluster).set("ann", number)
+    with start(host) as node:
+        work(node, "job", 10)
+    join(cluster, host)
+    with Node.open(host, machines=MACHINES, ready_seconds=0, **HOLDING) as node:
+        try:
+            eventually(lambda: "catching-up" in cluster_alarms(cluster))
+            assert "unmerged" not in node.status()["alarms"]
+        finally:
+            may_serve.set()
+        wait_for_merge(host)
+        assert_has_work(cluster, ["job"], 10)
 
 
 def test_row_that_the_class_refuses_waits_and_holds_up_nothing_else(cluster, host):

@@ -421,6 +421,7 @@ _DISKS_AND_DATA: Final = (
         meaning="""
             Data that this host has [brought along](../cluster/members.md#what-each-step-does-with-the-data) in a join,
             such as queued jobs, has not reached the cluster yet. It waits in the folder `merge/`.
+            `health` and `status` show this alarm only on that host.
             """,
         remedy="Upgrade the other members, or restore the quorum, as the text says. Do not clear this host before.",
         short_remedy="do not clear this host before it is merged",
