@@ -217,7 +217,12 @@ def test_first_call_of_a_worker_waits_for_a_service_of_3_0_that_starts_over(tmp_
         assert checked.result().reason in ("new", "outcome-unknown")  # The latter is for a busy machine.
 
 
-def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_node(monkeypatch):
+@pytest.mark.parametrize(
+    "change",
+    [lambda config: config.set("a/per_hour", 100), lambda config: config.register("a", Settings)],
+    ids=["with a request id", "without one"],
+)
+def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_node(monkeypatch, change):
     is_marking, may_go_on = threading.Event(), threading.Event()
     mark = DestructionRecorder.mark
 
@@ -234,7 +239,7 @@ def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_n
             assert cluster.client(0).cluster.state() == "leaving"
             assert is_marking.wait(60)
             begun = cluster.client(0).status()["workers"].get("calls")
-            changed = pool.submit(worker.config.set, "a/b", 1)
+            changed = pool.submit(change, worker.config)
             eventually(lambda: worker._client.connection().postponed_until)
             # Once the other members have left, the node could not learn the outcome of a change that it has begun.
             assert cluster.client(0).status()["workers"].get("calls") == begun
@@ -242,8 +247,8 @@ def test_dismantled_host_decides_checks_at_once_and_leaves_changes_to_the_next_n
             assert [(each.reason, each.degraded) for each in verdicts] == [("new", False), ("early", False)]
         finally:
             may_go_on.set()
-        changed.result()
-        assert (worker.greylist.check(**MAIL, deadline=20).reason, worker.config.get("a/b")) == ("early", 1)
+        assert changed.result() == 1  # It is the first revision, or the first version.
+        assert worker.greylist.check(**MAIL, deadline=20).reason == "early"
         assert cluster[0].maillog.flush()
         reasons = [each.reason for each in cluster[0].maillog.read() if each.sender == MAIL["sender"]]
         assert reasons == ["new", "early", "early"]
