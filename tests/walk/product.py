@@ -44,6 +44,12 @@ class Product:
             return str(self.worker.about()["cluster_id"])
         return None
 
+    def membership(self) -> str | None:
+        """Like `cluster`, but the result also differs if the host has left that cluster and joined it again."""
+        with suppress(RaftclusterError):
+            return "{id} in {cluster_id}".format_map(self.worker.about())
+        return None
+
     def is_in(self, cluster: str | None) -> bool:
         return cluster is not None and self.cluster() == cluster
 

@@ -84,6 +84,6 @@ def test_product_makes_every_call_that_a_worker_offers(tmp_path, monkeypatch):
         offered = {name for name, (call, _) in offered_calls(service.node).items() if call.workers}
         assert {call for use in USES for call in use.calls} == offered, "give each call a use in product.py"
         for number, use in enumerate(USES):
-            Run(product, use, f"use-{number}".translate(LETTERS), product.cluster()).finish()
+            Run(product, use, f"use-{number}".translate(LETTERS), product.membership()).finish()
         assert model.findings == []
         eventually(lambda: not offered - received, 10, "the node receives each call")

@@ -22,9 +22,9 @@ LETTERS = str.maketrans("0123456789", "ghijklmnop")
 class Run:
     """One use of the product, which runs from one `yield` to the next."""
 
-    def __init__(self, product: Product, use: Use, name: str, cluster: str | None) -> None:
+    def __init__(self, product: Product, use: Use, name: str, membership: str | None) -> None:
         self.use = use
-        self.cluster = cluster
+        self.membership = membership
         self._product = product
         self._name = name
         self._parts = self._run()
@@ -45,7 +45,8 @@ class Run:
             what = f"{self.use} of {self._name}"
             if self.use.rule is not Rule.REFUSED:
                 note(f"{what}, after {time.monotonic() - began:.1f} s: {error!r}")
-            has_old_name = self._has_name and not self._product.is_in(self.cluster)
+            has_stayed = self.membership is not None and self._product.membership() == self.membership
+            has_old_name = self._has_name and not has_stayed
             self._product.model.note_error(what, self.use.rule, error, began, has_old_name)
             return False
         self._has_name = True
@@ -64,20 +65,20 @@ class Traffic:
         self._product = product
         self._random = random.Random(f"{seed} {host}")
         self._numbers = count()
-        self._cluster = product.cluster()
+        self._membership = product.membership()
         self._waiting = deque[Run]()
         self._is_ending = threading.Event()
         self._threads = ThreadPoolExecutor(len(USES) + 1)
         self._running: list[Future[None]] = [self._threads.submit(self._run_at_random)]
 
     def _new_run(self, use: Use) -> Run:
-        return Run(self._product, use, f"{self._host}-{next(self._numbers)}".translate(LETTERS), self._cluster)
+        return Run(self._product, use, f"{self._host}-{next(self._numbers)}".translate(LETTERS), self._membership)
 
     def _run_at_random(self) -> None:
         weights = [each.weight for each in USES]
         while not self._is_ending.wait(PAUSE_SECONDS):
-            self._cluster = self._product.cluster()
-            while self._cluster and self._waiting and self._waiting[0].cluster != self._cluster:
+            self._membership = self._product.membership()
+            while self._membership and self._waiting and self._waiting[0].membership != self._membership:
                 self._waiting.popleft().finish()
             (use,) = self._random.choices(USES, weights)
             run = self._new_run(use)
