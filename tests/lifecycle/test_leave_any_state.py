@@ -16,6 +16,7 @@ from raftcluster.errors import BackupDamaged, OutcomeUnknown, Removed, TryAgain,
 from raftcluster.internal import failpoints
 from raftcluster.internal.machines.feature_gate import CONSISTENT_RESULTS
 from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.storage.directory import DataDirectory, knows_removal
 from tests.lifecycle.crash_points import EMPTIED
 from tests.support.clusters import SECONDS, Cluster, destroy_without, join_with_retries
@@ -252,6 +253,23 @@ def test_removal_says_that_a_host_that_is_down_has_the_only_copy_of_held_mail(tm
             removed = run(cluster.path(0), "members", "remove", "mx1")
     assert removed.returncode == 0
     assert "mx1 may have the only copy of held messages (1)" in removed.stderr
+
+
+@pytest.mark.parametrize("keep_data", [True, False])
+def test_voter_that_cannot_add_its_signature_ends_with_those_of_the_others(tmp_path, monkeypatch, keep_data):
+    """That happens to a voter that is cut off just after it has seen them."""
+    propose = Reconciler._propose
+
+    def propose_unless_cut_off(reconciler, *arguments):
+        if reconciler._host.name == "mx2" and not reconciler._destruction_recorder._recorded:
+            raise Unavailable("no leader is known")
+        propose(reconciler, *arguments)
+
+    with Cluster(tmp_path, 3) as cluster:
+        monkeypatch.setattr(Reconciler, "_propose", propose_unless_cut_off)
+        nodes = [cluster[number] for number in range(3)]
+        nodes[0].destroy(nodes[0].status()["cluster"], every_node=True, keep_data=keep_data)
+        eventually(lambda: all(each.closed for each in nodes), SECONDS)
 
 
 def test_planned_removal_logs_no_failure(tmp_path, caplog):

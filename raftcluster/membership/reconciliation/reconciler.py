@@ -293,8 +293,8 @@ class Reconciler(Background):
             if isinstance(action, actions.Alarm):
                 alarms[action.code] = action.text
                 continue
-            # After failing to reach the leader, try only readmission, which does not need a leader.
-            if is_cut_off and not isinstance(action, actions.RequestReadmission):
+            # After failing to reach the leader, try only the actions that can succeed without one.
+            if is_cut_off and not isinstance(action, actions.RequestReadmission | actions.RecordDestruction):
                 continue
             try:
                 self._perform(action, view)
