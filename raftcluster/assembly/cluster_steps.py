@@ -139,7 +139,6 @@ class ClusterSteps:
             # An interrupted join may have used the token, with which only that join can go on.
             if not self._has_begun_to_join():
                 join(dry_run=True, progress=lambda text: None)
-                self._check_alone()  # The restart would cut off a host that has been admitted here meanwhile.
             return self._restart_to_join(join)
 
         return notes.with_result(self._restarter.take(step))
@@ -147,15 +146,17 @@ class ClusterSteps:
     def _restart_to_join(self, join: Callable[[], object], *, by_files: bool = False) -> joining.Joined:
         """Call `join` while the node still decides mail, by its own table. Restart it only for the exchange."""
         path = self._directory.path
-        try:
-            self._restarter.suspend("this host is joining a cluster")
-            with keeping_data.while_running(self._node.save_for_join):
-                join()
-            self._directory.copy_tables(self._restarter.wait_until)
-            if by_files:
-                self._directory.compare_with_copy(self._node.inventory())
-        finally:
-            self._restarter.restart(partial(keeping_data.finish, path))
+        with self._node.pause_admissions():
+            self._check_alone()  # The restart would cut off a host that has been admitted here meanwhile.
+            try:
+                self._restarter.suspend("this host is joining a cluster")
+                with keeping_data.while_running(self._node.save_for_join):
+                    join()
+                self._directory.copy_tables(self._restarter.wait_until)
+                if by_files:
+                    self._directory.compare_with_copy(self._node.inventory())
+            finally:
+                self._restarter.restart(partial(keeping_data.finish, path))
         return joining.stored_result(path, self._node.directory.read_node())
 
     def _preview(self, join: Callable[..., joining.Joined]) -> joining.Joined:

@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
@@ -59,6 +60,7 @@ class NodeBackend:
     """Returns a count of a state machine's changes. The sockets cache answers while it stays the same."""
     backup_content: Callable[..., Iterator[bytes]]
     bury: Callable[..., str]
+    pause_admissions: Callable[[], AbstractContextManager[None]]
     save_for_join: Callable[[Path, Callable[[str], None]], Inventory]
     """See `keeping_data.SaveRunning`."""
     teardown_thread: Callable[[], threading.Thread | None]

@@ -124,8 +124,8 @@ class NodeMembership:
 
         # The components that handle join requests.
         self._inviter = Inviter(host, metadata["cluster"], roster, self.members, mesh) if roster else None
-        self._admission = Admission(host, self.members, voters, self)
-        self.certs = Certs(host, voters, self._admission, directory.path, hello=lambda: replication.machines_hello)
+        self.admission = Admission(host, self.members, voters, self)
+        self.certs = Certs(host, voters, self.admission, directory.path, hello=lambda: replication.machines_hello)
 
         # The reconcilers bring this node's keys, voters and firewall in line with the members' table.
         software = installed_software.prefix_for(directory.path)
@@ -233,7 +233,7 @@ class NodeMembership:
         for peer in self.reconciler.other_chains() & current:
             if standings.get(peer) is MemberStanding.OUTSIDE:
                 standings[peer] = MemberStanding.FORKED
-        for peer in self._admission.with_unknown_key():
+        for peer in self.admission.with_unknown_key():
             if standings.get(peer) is MemberStanding.OUTSIDE:
                 standings[peer] = MemberStanding.UNACCEPTED
         refusal = self.reconciler.refusal
@@ -277,7 +277,7 @@ class NodeMembership:
         the cluster.
         """
         if not stream.peer:
-            self._admission.join(stream)
+            self.admission.join(stream)
             return
         request = stream.receive()
         plan = self.destruction.answer_plan(request)

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from raftcluster import Envelope, RaftclusterError, Rejected, TryAgain
+from raftcluster.assembly.restarts import Restarter
 from raftcluster.mail.quarantine.division import MessageDivision
 from raftcluster.membership import api
 from raftcluster.testing import Cluster
@@ -100,6 +101,25 @@ def test_host_joins_one_that_takes_a_step(other):
         expected = "member" if other == "join" else "standalone"
         eventually(lambda: first.state() == second.state() == expected)
         eventually(lambda: sorted(held_by_cluster(cluster)) == sorted(messages))
+
+
+def test_host_that_has_begun_to_join_admits_no_other(monkeypatch):
+    suspend = Restarter.suspend
+    refusals = []
+
+    def let_another_host_join_first(restarter, reason):
+        monkeypatch.setattr(Restarter, "suspend", suspend)
+        with pytest.raises(TryAgain, match="mx1 is joining another cluster") as caught:
+            host(cluster, 2).join(invitation)
+        refusals.append(caught.value.code)
+        suspend(restarter, reason)
+
+    with Cluster(3, standalone=True) as cluster:
+        invitation = invite(cluster, 1, 2)
+        monkeypatch.setattr(Restarter, "suspend", let_another_host_join_first)
+        form(cluster, 1)
+        assert (refusals, host(cluster, 2).state()) == (["change-under-way"], "standalone")
+        form(cluster, 2)
 
 
 def test_removal_waits_its_turn_from_the_hand_over_of_another_members_mail(monkeypatch):

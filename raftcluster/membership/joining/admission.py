@@ -19,8 +19,8 @@ import secrets
 import threading
 import time
 import uuid
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from raftcluster.codec import Value, pack
@@ -98,6 +98,9 @@ class Admission:
         self._clock = clock
         # Held from a removal until the matching invitation, so that a retried request finds both or neither.
         self._replacing = threading.Lock()
+        # Held while an admission is proposed, so that none is under way when a pause begins.
+        self._proposing = threading.Lock()
+        self._is_paused = False
         self._changed = threading.Condition()
         # Count of table changes. A thread samples it before reading the tables, so that `_wait` misses no change.
         self._changes = 0
@@ -113,6 +116,16 @@ class Admission:
         """
         since = time.monotonic() - KEY_REFUSAL_RETENTION
         return {member for member, refused in self._key_refusals.copy().items() if refused > since}
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Admit no host within the `with` block, in which this one joins another cluster."""
+        with self._proposing:
+            self._is_paused = True
+        try:
+            yield
+        finally:
+            self._is_paused = False
 
     def join(self, stream: TlsStream) -> None:
         """Serve one unauthenticated connection until its request is answered or refused.
@@ -237,7 +250,7 @@ class Admission:
             seen = self._changes
             try:
                 prepare()
-                return int(self._host.propose("cluster", command))
+                return self._propose_admission(command)
             except (Rejected, TryAgain) as error:
                 if error.code != "generation-under-way":
                     raise
@@ -248,6 +261,14 @@ class Admission:
                 pause = limits.RESEND_SECONDS
             progress(text)
             self._wait(seen, pause)
+
+    def _propose_admission(self, command: Value) -> int:
+        with self._proposing:
+            if self._is_paused:
+                name = self._host.name
+                text = f"{name} is joining another cluster"
+                raise try_again("change-under-way", text, subject=name, remedy="ask for a new invitation after that")
+            return int(self._host.propose("cluster", command))
 
     def _send_chain(self, since: Value, stream: TlsStream) -> None:
         """Send the manifest chain, starting at the link whose sequence number or root hash is `since`."""
