@@ -282,6 +282,15 @@ def test_removed_node_leaves_listings_and_watches_to_the_next_node(monkeypatch):
                 watched.result()
 
 
+def test_listing_that_is_complete_when_its_node_closes_is_answered(joining, monkeypatch):
+    path, *_ = joining
+    with Worker(path) as worker:
+        worker.config.set("a/b", 1)
+        monkeypatch.setattr(call_server.CallServer, "_awaits_next_node", lambda server: True)
+    with Worker(path) as worker:
+        assert [each.value for each in worker.config.history("a/b")] == [1]
+
+
 @pytest.mark.parametrize(
     ("owner", "step"), [(keeping_data, "save_and_verify"), (address_trial, "as_member"), (snapshots, "serve")]
 )
