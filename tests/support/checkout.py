@@ -47,4 +47,4 @@ def _not_ignored(root: Path) -> Iterator[Path]:
 
 def _kept(path: Path) -> bool:
     """Tell the project's own files from hidden ones, such as those of an editor."""
-    return not str(path).startswith(".") or str(path).startswith((".ci/", ".dockerignore", ".gitignore"))
+    return not str(path).startswith(".") or str(path).startswith((".ci/", ".dockerignore", ".github/", ".gitignore"))
